@@ -1,4 +1,5 @@
-//! Collects the observations that a pass of the core has requested.
+//! Collects the observations that `explain-core` has requested. An *observation* is a fact that
+//! is not in the store, such as the log of a container.
 //!
 //! This module assumes that the core has checked the caller's permission for each request, and has
 //! limited the number of requests.
@@ -105,37 +106,38 @@ async fn observe(
                 restarts: *restarts,
             };
             round
-                .ask(&pod.node, NodeQuery::KeptLog(run))
+                .ask_node(&pod.node, NodeQuery::KeptLog(run))
                 .await
                 .map(Observation::KeptLog)
         }
         ObservationRequest::Sockets(pod) => round
-            .ask(&pod.node, NodeQuery::Sockets(pod.uid.clone()))
+            .ask_node(&pod.node, NodeQuery::Sockets(pod.uid.clone()))
             .await
             .map(Observation::Sockets),
         ObservationRequest::FailedLookups(pod) => round
-            .ask(&pod.node, NodeQuery::FailedLookups(pod.uid.clone()))
+            .ask_node(&pod.node, NodeQuery::FailedLookups(pod.uid.clone()))
             .await
             .map(Observation::FailedLookups),
         ObservationRequest::PolicyDrops(pod) => round
-            .ask(&pod.node, NodeQuery::PolicyDrops(pod.uid.clone()))
+            .ask_node(&pod.node, NodeQuery::PolicyDrops(pod.uid.clone()))
             .await
             .map(Observation::PolicyDrops),
         ObservationRequest::Usage(pod) => round
-            .ask(&pod.node, NodeQuery::Usage(pod.uid.clone()))
+            .ask_node(&pod.node, NodeQuery::Usage(pod.uid.clone()))
             .await
             .map(Observation::Usage),
         ObservationRequest::Storage(node) => round
-            .ask(node, NodeQuery::Storage)
+            .ask_node(node, NodeQuery::Storage)
             .await
             .map(Observation::Storage),
-        ObservationRequest::GatewayErrors => Ok(gateway_errors(round).await),
+        ObservationRequest::GatewayErrors => Ok(ask_all_gateways(round).await),
         ObservationRequest::DeniedRequests {
             namespace,
             service_account,
         } => {
             let denied = round.source.denied_requests(namespace, service_account);
             let denied = round.with_deadline(denied).await?;
+            // An empty list proves nothing unless all servers have answered.
             unless_partial(
                 denied.requests,
                 Observation::DeniedRequests,
@@ -158,12 +160,12 @@ async fn observe(
 }
 
 /// Asks each gateway once, about all its routes and Services.
-async fn gateway_errors(round: &Round<'_>) -> Observation {
+async fn ask_all_gateways(round: &Round<'_>) -> Observation {
     let mut nodes = round.source.connected_nodes();
     nodes.sort();
     let mut requests = Vec::new();
     for node in nodes.iter().take(MAX_GATEWAYS) {
-        requests.push(gateway_failures(round, node));
+        requests.push(ask_gateway(round, node));
     }
     let answers = futures::future::join_all(requests).await;
 
@@ -204,13 +206,13 @@ async fn gateway_errors(round: &Round<'_>) -> Observation {
     Observation::Partial(Box::new(observation), reason)
 }
 
-async fn gateway_failures(round: &Round<'_>, node: &str) -> Result<Failures, Unavailable> {
+async fn ask_gateway(round: &Round<'_>, node: &str) -> Result<Failures, Unavailable> {
     let query = serde_json::json!(GatewayQuery {
         failures: true,
         ..GatewayQuery::default()
     });
     let report: GatewayReport = round
-        .ask(node, NodeQuery::RouteErrors(query.to_string()))
+        .ask_node(node, NodeQuery::RouteErrors(query.to_string()))
         .await?;
     Ok(report.failures)
 }
@@ -219,7 +221,7 @@ async fn gateway_failures(round: &Round<'_>, node: &str) -> Result<Failures, Una
 
 impl Round<'_> {
     /// Sends a query to the agent of a node, and decodes the answer.
-    async fn ask<T: DeserializeOwned>(
+    async fn ask_node<T: DeserializeOwned>(
         &self,
         node: &str,
         query: NodeQuery,

@@ -40,9 +40,9 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 /// Explainer of one server. It limits the number of concurrent questions.
 pub struct ClusterExplainer {
     /// Permits for the questions of ordinary users.
-    users: Semaphore,
+    user_permits: Semaphore,
     /// Separate permits for administrators and alerts, so that other users cannot starve them.
-    administrators: Semaphore,
+    admin_permits: Semaphore,
     /// Decoded objects. The cache is freed soon after the last question.
     cache: Mutex<Weak<ObjectCache>>,
 }
@@ -64,8 +64,8 @@ struct Pass {
 impl Default for ClusterExplainer {
     fn default() -> Self {
         Self {
-            users: Semaphore::new(MAX_QUESTIONS),
-            administrators: Semaphore::new(MAX_QUESTIONS),
+            user_permits: Semaphore::new(MAX_QUESTIONS),
+            admin_permits: Semaphore::new(MAX_QUESTIONS),
             cache: Mutex::default(),
         }
     }
@@ -109,7 +109,7 @@ impl ClusterExplainer {
         question: Question,
     ) -> Result<Answer, ExplainError> {
         let Ok(Ok(_permit)) =
-            tokio::time::timeout(QUEUE_TIMEOUT, self.limit(&user).acquire()).await
+            tokio::time::timeout(QUEUE_TIMEOUT, self.permits_for(&user).acquire()).await
         else {
             return Err(ExplainError::Busy);
         };
@@ -143,28 +143,30 @@ impl ClusterExplainer {
             observations.extend(collected);
             time_left = time_left.saturating_sub(start.elapsed());
         }
+
+        // This is only reached if the last pass requests observations although it may not.
         Err(ExplainError::Aborted)
     }
 
     /// Returns the cache, and creates it if it has been freed.
     fn cache(&self) -> Arc<ObjectCache> {
-        let mut current = self.cache.lock();
-        if let Some(cache) = current.upgrade() {
+        let mut weak_cache = self.cache.lock();
+        if let Some(cache) = weak_cache.upgrade() {
             return cache;
         }
 
         let cache = Arc::default();
-        *current = Arc::downgrade(&cache);
+        *weak_cache = Arc::downgrade(&cache);
         tokio::spawn(evict_until_unused(Arc::clone(&cache)));
         cache
     }
 
     /// Returns the semaphore that limits the questions of `user`.
-    fn limit(&self, user: &User) -> &Semaphore {
+    fn permits_for(&self, user: &User) -> &Semaphore {
         if user.is_exempt_from_limits() {
-            &self.administrators
+            &self.admin_permits
         } else {
-            &self.users
+            &self.user_permits
         }
     }
 }
@@ -172,6 +174,8 @@ impl ClusterExplainer {
 // === impl Pass ===
 
 impl Pass {
+    /// Runs the pass on a worker thread of the server. A job has no return value, so the result
+    /// comes back through a channel.
     async fn run_on_worker(self, source: &dyn Source) -> Result<Step, ExplainError> {
         let (sender, receiver) = oneshot::channel();
         let job = Box::new(move || {
@@ -226,17 +230,17 @@ fn users_leave_room_for_administrators() {
     let explainer = ClusterExplainer::default();
     let masters = [MASTERS.to_owned()];
     explainer
-        .limit(&User::authenticated("ann", &[]))
+        .permits_for(&User::authenticated("ann", &[]))
         .forget_permits(MAX_QUESTIONS);
     assert_eq!(
         explainer
-            .limit(&User::authenticated(ALERTS, &[]))
+            .permits_for(&User::authenticated(ALERTS, &[]))
             .available_permits(),
         MAX_QUESTIONS
     );
     assert_eq!(
         explainer
-            .limit(&User::authenticated("admin", &masters))
+            .permits_for(&User::authenticated("admin", &masters))
             .available_permits(),
         MAX_QUESTIONS
     );
