@@ -146,7 +146,7 @@ impl Check {
         route: &WebhookRoute,
         url: &str,
     ) -> Result<Bytes, BodyError> {
-        let headers = availability::check_headers();
+        let headers = availability::probe_headers();
         let request = ForwardedRequest {
             api: self.api.clone(),
             route: route.clone(),

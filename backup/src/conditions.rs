@@ -30,11 +30,12 @@ pub fn set_conditions(cluster: &Cluster, outcome: Outcome) -> Result<()> {
             continue;
         };
 
-        let mut merged = serde_json::to_value(&condition)?;
+        let mut condition_patch = serde_json::to_value(&condition)?;
         // Serialization omits a missing time, but the patch needs a null to remove the previous
         // time.
-        merged["lastProbeTime"] = json!(condition.last_probe_time);
-        let body = json!({"metadata": {"uid": claim.uid()}, "status": {"conditions": [merged]}});
+        condition_patch["lastProbeTime"] = json!(condition.last_probe_time);
+        let body =
+            json!({"metadata": {"uid": claim.uid()}, "status": {"conditions": [condition_patch]}});
         cluster
             .patch_status(&claim, body)
             .with_context(|| format!("cannot update claim {}", claim.key()))?;

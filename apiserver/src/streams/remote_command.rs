@@ -2,6 +2,9 @@
 //!
 //! Besides stdin, stdout and stderr, there are channels for terminal sizes and for the final
 //! Status.
+//!
+//! The modules `super::spdy` and `super::websocket` implement the transports. The submodules of the
+//! same names carry the channels of a command over them.
 
 use apiserver_core::errors::ApiError;
 use apiserver_core::plan_types::connect_plan::StdioFlags;
@@ -11,7 +14,7 @@ use proto::tunnel::{Resize, frame, session_request};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{open_failure, spdy as spdy_connection, websocket as socket};
+use super::open_failure;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
@@ -19,6 +22,12 @@ use crate::tunnel::SessionReceiver;
 
 mod spdy;
 mod websocket;
+
+/// The transport that was negotiated with the client.
+enum Transport {
+    Spdy,
+    WebSocket { protocol: &'static str },
+}
 
 /// Opens the session and responds to the client. The streams continue in a background task.
 pub(super) async fn serve_command(
@@ -30,12 +39,13 @@ pub(super) async fn serve_command(
     guard: LongRunningGuard,
 ) -> Result<Response<ServerBody>, ApiError> {
     // Validate the handshake first, because opening the session starts the command.
-    let (websocket_protocol, response) = if spdy_connection::is_requested(&parts.headers) {
-        let response = spdy_connection::accept(&parts.headers, spdy::PROTOCOL)?;
-        (None, response)
+    let (transport, response) = if super::spdy::is_requested(&parts.headers) {
+        let response = super::spdy::accept(&parts.headers, spdy::PROTOCOL)?;
+        (Transport::Spdy, response)
     } else {
-        let accepted = socket::accept(&parts.headers, &websocket::PROTOCOLS)?;
-        (Some(accepted.protocol), accepted.response)
+        let accepted = super::websocket::accept(&parts.headers, &websocket::PROTOCOLS)?;
+        let protocol = accepted.protocol;
+        (Transport::WebSocket { protocol }, accepted.response)
     };
     let session = state
         .tunnels
@@ -44,9 +54,11 @@ pub(super) async fn serve_command(
         .map_err(open_failure)?;
 
     super::upgrade(state, parts, guard, move |upgraded| async move {
-        match websocket_protocol {
-            Some(protocol) => websocket::run(protocol, upgraded, session, streams).await,
-            None => spdy::run(upgraded, session, streams).await,
+        match transport {
+            Transport::WebSocket { protocol } => {
+                websocket::run(protocol, upgraded, session, streams).await
+            }
+            Transport::Spdy => spdy::run(upgraded, session, streams).await,
         }
     });
     Ok(response)
@@ -63,20 +75,25 @@ enum CommandOutput {
 /// Reads frames from the agent until there is output for the client.
 async fn next_output(incoming: &mut SessionReceiver) -> CommandOutput {
     loop {
-        return match incoming.next().await {
-            Ok(Some(frame::Frame::Stdout(bytes))) => CommandOutput::Stdout(bytes.into()),
-            Ok(Some(frame::Frame::Stderr(bytes))) => CommandOutput::Stderr(bytes.into()),
-            Ok(Some(frame::Frame::Exit(exit))) => CommandOutput::Ended(exit_status(exit.code)),
-            Ok(Some(frame::Frame::Error(failure))) => {
-                CommandOutput::Ended(failure_status(&failure.message))
+        match incoming.next().await {
+            Ok(Some(frame::Frame::Stdout(bytes))) => return CommandOutput::Stdout(bytes.into()),
+            Ok(Some(frame::Frame::Stderr(bytes))) => return CommandOutput::Stderr(bytes.into()),
+            Ok(Some(frame::Frame::Exit(exit))) => {
+                return CommandOutput::Ended(exit_status(exit.code));
             }
-            Ok(Some(_)) => continue,
+            Ok(Some(frame::Frame::Error(failure))) => {
+                return CommandOutput::Ended(failure_status(&failure.message));
+            }
+            // Other frames contain no output for the client, so the loop reads the next frame.
+            Ok(Some(_)) => {}
             // The agent's last frame contains the exit code. Without it, the result is unknown.
-            Ok(None) => CommandOutput::Ended(failure_status(
-                "connection to the node was lost while the command was running",
-            )),
-            Err(error) => CommandOutput::Ended(failure_status(&error.to_string())),
-        };
+            Ok(None) => {
+                return CommandOutput::Ended(failure_status(
+                    "connection to the node was lost while the command was running",
+                ));
+            }
+            Err(error) => return CommandOutput::Ended(failure_status(&error.to_string())),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use api::registry::ResourceRegistry;
 use http::{HeaderMap, HeaderValue, header};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use store_core::{Compare, Condition, Op, Snapshot, Txn, Value as Stored};
+use store_core::{Compare, Condition, Op, Snapshot, Txn, Value as StoreValue};
 
 use super::discovered::DiscoveredApi;
 use super::{AggregatedApi, ServiceBackend, front_proxy};
@@ -23,6 +23,13 @@ pub struct Unavailable {
     message: String,
 }
 
+/// The fields of the condition `Available` that this module decides.
+struct AvailableCondition<'a> {
+    status: &'a str,
+    reason: &'a str,
+    message: &'a str,
+}
+
 // === impl Unavailable ===
 
 impl Unavailable {
@@ -36,7 +43,8 @@ impl Unavailable {
     }
 }
 
-/// Returns how to connect to the Service of an aggregated API.
+/// Returns how to connect to the Service of an aggregated API. No webhook is involved: the result
+/// is a [`WebhookRoute`] because the Service of a webhook is reached in the same ways.
 ///
 /// # Errors
 ///
@@ -88,7 +96,7 @@ pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRou
 }
 
 /// Returns the headers of the requests that check a server.
-pub fn check_headers() -> HeaderMap {
+pub fn probe_headers() -> HeaderMap {
     let mut headers =
         HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json"))]);
     // Cannot fail for these names.
@@ -107,29 +115,41 @@ pub fn record_txn(
     result: &Result<DiscoveredApi, Unavailable>,
     now: Timestamp,
 ) -> Option<Txn> {
-    let (stored, unchanged) = read_api_service(snapshot, &checked.name);
-    if AggregatedApi::read(&stored)?.service != checked.service {
+    let (api_service, precondition) = read_api_service(snapshot, &checked.name);
+    if AggregatedApi::read(&api_service)?.service != checked.service {
         return None;
     }
 
-    let (condition, discovered) = match result {
-        Ok(discovered) => (["True", "Passed", "all checks passed"], discovered.clone()),
-        Err(Unavailable { reason, message }) => {
-            (["False", reason, message], DiscoveredApi::empty())
-        }
+    let (condition, DiscoveredApi(discovery_json)) = match result {
+        Ok(discovered) => (
+            AvailableCondition {
+                status: "True",
+                reason: "Passed",
+                message: "all checks passed",
+            },
+            discovered.clone(),
+        ),
+        Err(Unavailable { reason, message }) => (
+            AvailableCondition {
+                status: "False",
+                reason,
+                message,
+            },
+            DiscoveredApi::empty(),
+        ),
     };
     let mut ops = Vec::new();
-    if let Some(write) = available_condition_write(&stored, condition, now) {
+    if let Some(write) = available_condition_write(&api_service, condition, now) {
         ops.push(write);
     }
     let key = storage_keys::discovered_api(&checked.name);
     if snapshot
         .get(&key)
-        .is_none_or(|entry| entry.value() != discovered.0)
+        .is_none_or(|entry| entry.value() != discovery_json)
     {
         ops.push(Op::Put {
             key,
-            value: Stored::plain(discovered.0),
+            value: StoreValue::plain(discovery_json),
             expires_at_ms: None,
         });
     }
@@ -138,7 +158,7 @@ pub fn record_txn(
         return None;
     }
     Some(Txn {
-        compares: vec![unchanged],
+        compares: vec![precondition],
         ops,
     })
 }
@@ -149,16 +169,20 @@ pub fn cleanup_txns(snapshot: &Snapshot, now: Timestamp) -> Vec<Txn> {
     let mut txns = Vec::new();
     for (key, _) in snapshot.prefix(storage_keys::DISCOVERED_APIS) {
         let name = String::from_utf8_lossy(&key[storage_keys::DISCOVERED_APIS.len()..]);
-        let (stored, unchanged) = read_api_service(snapshot, &name);
-        if AggregatedApi::read(&stored).is_none() {
+        let (api_service, precondition) = read_api_service(snapshot, &name);
+        if AggregatedApi::read(&api_service).is_none() {
             let mut ops = vec![Op::Delete { key: key.clone() }];
-            ops.extend(available_condition_write(
-                &stored,
-                ["True", "Local", "Local APIServices are always available"],
-                now,
-            ));
+            let still_exists = !api_service.is_null();
+            if still_exists {
+                let local = AvailableCondition {
+                    status: "True",
+                    reason: "Local",
+                    message: "Local APIServices are always available",
+                };
+                ops.extend(available_condition_write(&api_service, local, now));
+            }
             txns.push(Txn {
-                compares: vec![unchanged],
+                compares: vec![precondition],
                 ops,
             });
         }
@@ -177,11 +201,15 @@ fn read_api_service(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
     (stored.unwrap_or_default(), Compare { key, expect })
 }
 
-/// Returns the write that sets the condition and leaves the others; `None` if nothing changes, or
-/// `old` is null.
+/// Returns the write that sets the condition `Available` of the APIService `old` and keeps its
+/// other conditions. Returns `None` if nothing changes.
 fn available_condition_write(
     old: &Value,
-    [status, reason, message]: [&str; 3],
+    AvailableCondition {
+        status,
+        reason,
+        message,
+    }: AvailableCondition<'_>,
     now: Timestamp,
 ) -> Option<Op> {
     let resource =

@@ -24,7 +24,7 @@ pub(crate) struct ListCache {
 pub(crate) struct FirstPage<'a> {
     /// Prefix of the keys.
     pub prefix: &'a str,
-    /// Version of the resource.
+    /// API version of the resource, such as `v1`.
     pub version: &'a str,
     /// Maximum number of objects.
     pub limit: usize,
@@ -64,7 +64,9 @@ impl ListCache {
         Some(cached.body.clone())
     }
 
-    /// Caches a body of suitable size. If the cache is full, this replaces the oldest body.
+    /// Caches a body of suitable size. The cache holds at most one body per key prefix, so the new
+    /// body replaces any body with the same prefix. Otherwise, if the cache is full, it replaces
+    /// the oldest body.
     pub fn put(&self, page: FirstPage<'_>, body: &BodyChunks) {
         if !(MIN_BODY_BYTES..=MAX_BODY_BYTES).contains(&body.len()) {
             return;

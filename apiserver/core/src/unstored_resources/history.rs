@@ -1,4 +1,7 @@
 //! `history.orlop.dev`: turns a list request into a query for the nodes. Nothing is stored.
+//!
+//! A *history* is the resource usage of a subject, such as a node or a workload, over at most one
+//! day (docs/adr/046-history.md). In this module, `call` is the API request that is being served.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +17,20 @@ use crate::plan_types::{PlanResult, RequestPlan};
 use crate::request_context::RequestContext;
 use crate::{json_scan, storage_keys};
 
-/// Plans a list of histories.
+/// Name of the core API group.
+const CORE_GROUP: &str = "";
+/// Namespace argument for kinds that have no namespace, such as Node.
+const NO_NAMESPACE: &str = "";
+/// Value of `HistoryPlan::visible_nodes` that hides no node name from the caller.
+const ALL_NODES_VISIBLE: Option<BTreeSet<String>> = None;
+
+/// Returns the plan for a request that lists histories. The plan describes what the server does
+/// next: which query it runs, for which nodes, and how it renders the results.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let scope = scope(call).ok_or_else(errors::no_such_path)?;
     let mut query = parse_query(call, scope)?;
+    // The points are counted before `seconds` is clamped, so each series in the response spans the
+    // requested period even if the namespace is younger than that.
     let points = query.points();
     if !call.namespace().is_empty() {
         // An earlier namespace of this name may have belonged to someone else, so hide its history.
@@ -29,7 +42,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         nodes.retain(|node| *node == query.name);
     }
     let visible_nodes = if scope == Scope::Node {
-        None
+        ALL_NODES_VISIBLE
     } else {
         visible_nodes(call)
     };
@@ -55,8 +68,8 @@ pub(crate) fn scope(call: &RequestContext<'_>) -> Option<Scope> {
 
 /// Returns the nodes whose names the caller may see; `None` if the caller may see all nodes.
 pub(crate) fn visible_nodes(call: &RequestContext<'_>) -> Option<BTreeSet<String>> {
-    if may_list(call, kinds::NODE, "") {
-        None
+    if may_list(call, kinds::NODE, NO_NAMESPACE) {
+        ALL_NODES_VISIBLE
     } else if may_list(call, kinds::POD, call.namespace()) {
         Some(field_values(
             call,
@@ -89,8 +102,12 @@ fn parse_query(call: &RequestContext<'_>, scope: Scope) -> Result<Query, ApiErro
     // This is the name for which the request was authorized, if it has one.
     let name = call.name();
     let options = call.options();
+    // The name of a list request comes from the term `metadata.name=NAME` of its field selector
+    // (see `selected_name` in `request/path.rs`). If there is no comma, that is the only term.
     let is_by_name = !name.is_empty() && !options.field_selector.contains(',');
-    if !options.label_selector.is_empty() || !(options.field_selector.is_empty() || is_by_name) {
+    let is_selection_supported =
+        options.label_selector.is_empty() && (options.field_selector.is_empty() || is_by_name);
+    if !is_selection_supported {
         return Err(errors::bad_request(
             "histories can only be selected by metadata.name=NAME or owner=KIND/NAME",
         ));
@@ -123,7 +140,7 @@ pub(crate) fn namespace_created(call: &RequestContext<'_>) -> Option<Timestamp> 
 
 /// Returns the names of all Nodes.
 pub(crate) fn all_node_names(call: &RequestContext<'_>) -> BTreeSet<String> {
-    field_values(call, kinds::NODE, "", &["metadata", "name"])
+    field_values(call, kinds::NODE, NO_NAMESPACE, &["metadata", "name"])
 }
 
 /// Returns the values of a field in all objects of a kind of the core group.
@@ -133,7 +150,7 @@ fn field_values(
     namespace: &str,
     field: &[&str],
 ) -> BTreeSet<String> {
-    let prefix = storage_keys::namespace_prefix("", kind.names.plural, namespace);
+    let prefix = storage_keys::namespace_prefix(CORE_GROUP, kind.names.plural, namespace);
     let mut texts = BTreeSet::new();
     for (_, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
         if let Some(text) = json_scan::text(&entry.value(), field) {
@@ -148,7 +165,7 @@ fn may_list(call: &RequestContext<'_>, kind: &Kind, namespace: &str) -> bool {
     let method = call.request.info.method_verb();
     let request = AuthzAttributes::of(&call.request.info, &method);
     let attributes = AuthzAttributes {
-        group: "",
+        group: CORE_GROUP,
         resource: kind.names.plural,
         namespace,
         name: "",

@@ -27,7 +27,9 @@ pub struct StateMachine {
     pub(crate) corruption_checker: CorruptionChecker,
     /// Keys that expire, ordered by their expiry time in milliseconds.
     expiries: BTreeSet<(i64, Bytes)>,
-    /// Not replicated: packing changes only how this member holds its values.
+    /// The sweeper *packs* values: it compresses them in memory as deltas to similar values (see
+    /// `packing.rs`). It is not replicated, because packing changes only how this member holds its
+    /// values.
     sweeper: Sweeper,
 }
 
@@ -42,6 +44,9 @@ pub struct LogPosition {
 
 /// Record of the applied commands of one member: the newest command, and a window of older
 /// commands.
+///
+/// An *incarnation* is a number that grows each time the process of a member starts. A running
+/// process also takes a new one if it finds that an earlier process had a higher one.
 ///
 /// Commands older than the window, or of an earlier incarnation, count as applied. A command is
 /// therefore never applied twice, but a command that arrives very late is not applied at all.
@@ -61,6 +66,14 @@ impl ClientSession {
     /// Size of the window: a command can still be applied if it is less than this far behind the
     /// newest command.
     pub const WINDOW: u64 = 64;
+
+    /// Returns whether a command was applied before, or is too old to know.
+    fn counts_as_applied(&self, origin: ProposalId) -> bool {
+        // A trial on a copy follows the rules of `mark_applied` without changing this session.
+        let mut trial = *self;
+        let is_new = trial.mark_applied(origin);
+        !is_new
+    }
 
     /// Marks a command as applied. Returns `false` if it was applied before, or is too old to know.
     fn mark_applied(&mut self, origin: ProposalId) -> bool {
@@ -105,8 +118,8 @@ impl StateMachine {
         Self::default()
     }
 
-    /// Creates a state for a simulation, which shares its memory with a snapshot. Its present keys
-    /// never expire.
+    /// Creates a state for a simulation. The new state shares its memory with `snapshot`. The keys
+    /// that it inherits from `snapshot` never expire, because they are not added to `expiries`.
     pub fn fork(snapshot: &Snapshot) -> Self {
         Self {
             live: snapshot.clone(),
@@ -188,7 +201,8 @@ impl StateMachine {
         self.expiries.first().map(|(expiry_ms, _)| *expiry_ms)
     }
 
-    /// Returns expired keys with their revisions. A command with them has at most `limit` bytes.
+    /// Returns expired keys with their revisions, in the order of their expiry. The list is cut off
+    /// so that it fits into one command of at most `limit` bytes.
     pub fn expired(&self, now_ms: i64, limit: usize) -> Vec<(Bytes, u64)> {
         let mut keys = Vec::new();
         let mut remaining_bytes = limit;
@@ -256,14 +270,15 @@ impl StateMachine {
 
     /// Returns whether the command was applied, or never will be.
     pub fn is_resolved(&self, origin: ProposalId) -> bool {
-        let Some(mut session_copy) = self.sessions.get(&origin.member).copied() else {
-            return false;
-        };
-        !session_copy.mark_applied(origin)
+        self.sessions
+            .get(&origin.member)
+            .is_some_and(|session| session.counts_as_applied(origin))
     }
 
     /// Returns the hash for the corruption check: it covers the live keys and the revision.
     pub fn hash(&self) -> u64 {
+        // Members compare this value with each other, so all of them must use the same formula,
+        // including the rotation.
         self.live.hash.rotate_left(1) ^ self.live.revision
     }
 
@@ -282,12 +297,15 @@ impl StateMachine {
     }
 
     fn apply_txn(&mut self, txn: &Txn, events: &mut Vec<Arc<KvEvent>>) -> TxnOutcome {
-        if let Some(compare) = txn
+        if let Some(failed_index) = txn
             .compares
             .iter()
             .position(|compare| !self.is_met(compare))
         {
-            return TxnOutcome::Conflict { compare };
+            // The field `compare` holds the index of the first comparison that failed.
+            return TxnOutcome::Conflict {
+                compare: failed_index,
+            };
         }
 
         let mut revisions = Vec::with_capacity(txn.ops.len());
@@ -398,7 +416,9 @@ impl StateMachine {
     }
 }
 
-/// Inserts the decimal revision into a value. Returns its offset, too.
+/// Inserts the decimal revision into a value that has a `revision_offset`, and returns the bytes
+/// and that offset. This is how an object gets its `metadata.resourceVersion`: the writer cannot
+/// fill it in, because the revision is only assigned when the write is applied.
 fn write_revision(value: &Value, revision: u64) -> (Bytes, Option<u32>) {
     let Some(offset) = value.revision_offset else {
         return (Bytes::copy_from_slice(&value.bytes), None);

@@ -8,6 +8,7 @@ use crate::request_context::RequestContext;
 use crate::{json_scan, storage_keys};
 
 /// Returns the name of the newest class in which one of the `annotations` is `true`.
+/// `call` is the API request that is being admitted. The classes are read from its snapshot.
 pub(crate) fn default_class(
     call: &RequestContext<'_>,
     kind: &Kind,

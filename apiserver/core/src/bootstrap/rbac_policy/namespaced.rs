@@ -6,6 +6,10 @@ use super::{KUBE_PROXY, alerts, binding, kube_system_role, user};
 
 /// Returns the objects, each with its kind.
 pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
+    // Each proxy publishes in its node's Lease the revision up to which it has applied
+    // EndpointSlices, so that agents can tell when a terminating pod is drained. This binding lets
+    // proxies patch Leases, but only in `kube-node-lease`. It refers to the ClusterRole of the same
+    // name, whose rules are `SYNCED_REVISION` in the parent module.
     let mut synced_revision = binding("system:orlop:proxy-synced-revision", &[user(KUBE_PROXY)]);
     synced_revision["metadata"]["namespace"] = "kube-node-lease".into();
 
@@ -19,6 +23,7 @@ pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
         user("system:kube-controller-manager"),
         user("system:kube-scheduler"),
     ];
+    // The double colon is not a typo: upstream Kubernetes gives the binding this name.
     let readers = binding(
         "system::extension-apiserver-authentication-reader",
         &components,
