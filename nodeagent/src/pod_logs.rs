@@ -20,7 +20,7 @@ use crate::directory;
 /// Maximum length of a file name in bytes.
 const MAX_NAME: usize = 255;
 const SUFFIX: &str = ".log";
-/// Directory in `/var/log` with the logs that have left `pods`.
+/// Directory in `/var/log` to which logs are moved from `/var/log/pods`.
 pub(crate) const ARCHIVE_DIR: &str = "pod-archive";
 
 /// Log directories of one node.
@@ -34,11 +34,13 @@ pub(crate) struct PodLogs {
     pub(crate) renames: Arc<Mutex<()>>,
 }
 
-/// Removes the logs of all pods that the node with this state directory has on a host of its own.
+/// Removes the logs of all pods that are recorded in `state_dir`, and the log archive. This only
+/// looks in the host's `/var/log`. Nodes that share a host keep their logs elsewhere.
 ///
 /// # Errors
 /// If a file cannot be removed.
 pub fn remove_pod_logs(state_dir: &Path) -> io::Result<()> {
+    // The configuration only serves to locate the logs, so the other arguments can be empty.
     let logs = PodLogs::new(&KubeletConfig::new("", state_dir, Vec::new()));
     for pod_dir in directory::entries(&state_dir.join("pods")) {
         logs.remove_pod(&pod_dir.file_name().to_string_lossy())?;
@@ -71,10 +73,10 @@ impl PodLogs {
 
     /// Returns the directory of a pod in `/var/log/pods`.
     pub(crate) fn pod_dir(&self, pod: &Pod) -> PathBuf {
-        let uid = format!("_{}", pod.uid());
+        let uid_suffix = format!("_{}", pod.uid());
         self.root.join("pods").join(shortened(
             &format!("{}_{}", pod.namespace(), pod.name()),
-            &uid,
+            &uid_suffix,
         ))
     }
 
@@ -131,7 +133,8 @@ impl PodLogs {
         Ok(())
     }
 
-    /// Returns the path of a log for a pod that mounts the node's `/var/log`.
+    /// Converts the host path of a log to the path as seen from inside a pod that mounts the node's
+    /// `/var/log`.
     fn link_target(&self, path: &Path) -> PathBuf {
         match path.strip_prefix(&self.root) {
             Ok(relative) => Path::new(VAR_LOG).join(relative),

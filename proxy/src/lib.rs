@@ -203,7 +203,7 @@ async fn run_proxy(
         conflicts: ConflictReporter {
             node_name: config.node_name.clone(),
             events: events.clone(),
-            lost_gateway_ports: config.lost_gateway_ports,
+            gateway_conflict_messages: config.lost_gateway_ports,
             reported: BTreeMap::new(),
         },
         services: informers.get(ListScope::all()),

@@ -17,11 +17,12 @@ use crate::load_balancers::REPORT_INTERVAL;
 pub(crate) struct ConflictReporter {
     pub(crate) node_name: String,
     pub(crate) events: EventRecorder,
-    pub(crate) lost_gateway_ports: watch::Sender<Vec<String>>,
+    pub(crate) gateway_conflict_messages: watch::Sender<Vec<String>>,
     pub(crate) reported: BTreeMap<Conflict, Instant>,
 }
 
-/// Returns a warning about the object that a fragment was made from, or that wants a port.
+/// Returns a warning event about `source`. That is an API object that wants a port, or that
+/// contributes a part of the gateway configuration, such as an Ingress.
 pub fn warning_event(source: &Source, reason: &str, message: String) -> EventInfo {
     let Source {
         api_version,
@@ -56,8 +57,10 @@ impl ConflictReporter {
             .filter(|conflict| conflict.affects_gateway)
             .map(Conflict::to_string)
             .collect();
-        self.lost_gateway_ports.send_if_modified(|sent| {
-            std::mem::replace(sent, gateway_messages.clone()) != gateway_messages
+        self.gateway_conflict_messages.send_if_modified(|sent| {
+            let has_changed = *sent != gateway_messages;
+            *sent = gateway_messages;
+            has_changed
         });
 
         // Forget conflicts that are resolved, or due for another report.

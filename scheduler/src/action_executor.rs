@@ -9,7 +9,7 @@ use client::core::writes::ApiWrite;
 use client::event_recorder::EventRecorder;
 use client::{Client, ClientError, InformerFactory, SharedInformer, clock};
 use k8s_openapi::api::core::v1::Pod;
-use scheduler_core::binding::{BindAttempt, BindOutcome};
+use scheduler_core::binding::{BindOutcome, BindProgress};
 use scheduler_core::state_machine::{
     BindRequest, ClaimsRequest, DEFAULT_SCHEDULER_NAME, PodEvent, RequestResult, SchedulerAction,
     StatusUpdate, VictimDeletion, VolumeRequest,
@@ -137,16 +137,16 @@ impl RequestSender {
 
     /// Binds a pod. Retries while the result is unknown, until the scheduler exits.
     async fn bind_until_certain(&self, request: &BindRequest) -> Result<(), ClientError> {
-        let mut attempt = BindAttempt::new(&request.pod.uid, &request.node);
+        let mut progress = BindProgress::new(&request.pod.uid, &request.node);
         loop {
             let Err(error) = self.write(request.write()).await else {
                 return Ok(());
             };
 
             tracing::debug!(%error, "bind request failed; checking whether the pod may be bound");
-            let mut outcome = attempt.failed(&error);
+            let mut outcome = progress.failed(&error);
             if outcome == BindOutcome::Read {
-                outcome = attempt.read(self.read_pod(&request.pod.key).await.as_ref());
+                outcome = progress.on_pod_read(self.read_pod(&request.pod.key).await.as_ref());
             }
 
             match outcome {

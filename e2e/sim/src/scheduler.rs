@@ -12,7 +12,7 @@ use client_core::object::{ObjectRef, RestMapping};
 use client_core::reflector::CacheChange;
 use futures::future::select;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use scheduler_core::binding::{BindAttempt, BindOutcome};
+use scheduler_core::binding::{BindOutcome, BindProgress};
 use scheduler_core::preemption::Preemption;
 use scheduler_core::state_machine::{
     BindRequest, DEFAULT_SCHEDULER_NAME, RequestResult, Scheduler, SchedulerAction, SchedulerEvent,
@@ -250,15 +250,15 @@ impl SimScheduler {
 
     /// Sends a binding. Retries until it is certain whether the pod is bound.
     async fn bind_until_certain(&self, request: &BindRequest) -> Result<(), ClientError> {
-        let mut attempt = BindAttempt::new(&request.pod.uid, &request.node);
+        let mut progress = BindProgress::new(&request.pod.uid, &request.node);
         loop {
             let Err(error) = self.client.write(request.write()).await else {
                 return Ok(());
             };
 
-            let mut next = attempt.failed(&error);
+            let mut next = progress.failed(&error);
             if next == BindOutcome::Read {
-                next = attempt.read(self.read_pod(&request.pod.key).await.as_ref());
+                next = progress.on_pod_read(self.read_pod(&request.pod.key).await.as_ref());
             }
 
             match next {

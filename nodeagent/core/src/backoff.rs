@@ -28,11 +28,14 @@ impl CrashLoopBackoff {
     /// start now.
     pub fn backoff_until(&self, exited_at: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let (delay, restarted_at) = self.last_restart?;
-        if saturating_time::saturating_since(restarted_at, exited_at) > RESET_AFTER {
+        let ran_for = saturating_time::saturating_since(restarted_at, exited_at);
+        if ran_for > RESET_AFTER {
             return None;
         }
 
         let until = saturating_time::saturating_add(exited_at, delay);
+        // No delay exceeds `LIMIT`. A deadline that is further ahead means that the clock was set
+        // back, so it counts as expired.
         saturating_time::is_deadline_pending(until, now, LIMIT).then_some(until)
     }
 
@@ -41,7 +44,8 @@ impl CrashLoopBackoff {
         self.last_restart.map_or(Duration::ZERO, |(delay, _)| delay)
     }
 
-    /// Keeps the time since the last restart after a step of the clock.
+    /// Moves the time of the last restart by `step`, so that a jump of the system clock does not
+    /// change how long ago the restart was.
     pub fn shift(&mut self, step: ClockStep) {
         if let Some((_, restarted_at)) = &mut self.last_restart {
             step.shift(restarted_at);

@@ -26,8 +26,10 @@ pub enum SecurityContextError {
 }
 
 /// Returns the merged settings. `profile_dir` is the directory of `Localhost` seccomp profiles.
-/// With `has_named_user`, the container's options replace the user of the image, and the runtime
-/// checks `runAsNonRoot`.
+///
+/// `has_named_user` says that the pod annotation `orlop.dev/container-options` sets a user for the
+/// container, which replaces the user of the image. The runtime resolves that user, and then checks
+/// it against `runAsNonRoot`.
 ///
 /// # Errors
 /// If the settings violate `runAsNonRoot`, or the seccomp profile path is invalid.
@@ -48,8 +50,9 @@ pub fn effective_security_context(
         .run_as_non_root
         .or(pod_context.run_as_non_root)
         .unwrap_or(false);
+    let is_checked_by_runtime = has_named_user && run_as_user.is_none();
     if non_root
-        && (run_as_user.is_some() || !has_named_user)
+        && !is_checked_by_runtime
         && let Some(problem) = non_root_violation(run_as_user, image)
     {
         let container = container.name.clone();
@@ -103,6 +106,7 @@ fn seccomp(
     profile_dir: &Path,
 ) -> Result<SeccompMode, SecurityContextError> {
     let Some(profile) = profile else {
+        // This differs from the kubelet, whose default is `Unconfined` (docs/COMPATIBILITY.md).
         return Ok(SeccompMode::RuntimeDefault);
     };
     match profile.type_.as_str() {
@@ -122,7 +126,8 @@ fn seccomp(
     }
 }
 
-/// Returns why `runAsNonRoot` forbids this `runAsUser`, or else the user of the image.
+/// Returns why the container may run as root. Checks `user`, the value of `runAsUser`, if it is
+/// set. Otherwise checks the user of the image.
 fn non_root_violation(user: Option<i64>, image: &Image) -> Option<String> {
     match user {
         Some(0) => return Some("container's runAsUser breaks non-root policy".to_owned()),

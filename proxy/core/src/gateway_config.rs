@@ -230,7 +230,7 @@ impl GatewayInputs {
         // Combine the fragments, and resolve each Service port to its backends.
         let awaiting_pod = self
             .app_services
-            .services_awaiting_pod(&self.routed_services, &slices_of);
+            .refresh_services_awaiting_pod(&self.routed_services, &slices_of);
         let mut config = fragment::combine(fragments.clone(), self.address, |port| {
             let key = service_key(port);
             let mut slices = slices_of(&key);

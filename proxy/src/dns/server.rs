@@ -31,15 +31,15 @@ use super::{Activity, DnsHandler};
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of connections of all clients.
 const MAX_TCP_CONNECTIONS: usize = 500;
-/// Time to wait after `serve_tcp` has failed, for example for lack of file descriptors.
+/// Time to wait after accepting a connection has failed, for example for lack of file descriptors.
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// Size of the UDP receive buffer. It holds about 10,000 queries while no process reads the socket.
 /// The kernel allocates memory only for the queries that are waiting.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 const TCP_SEND_BUFFER_BYTES: usize = 32 << 10;
 const TCP_BACKLOG: i32 = 4096;
-/// Maximum time for which queries stay in the sockets because the Services are not known yet. After
-/// it, names outside the cluster are resolved, and the others get SERVFAIL.
+/// Maximum time to wait at startup until the Services are known. Meanwhile, queries queue in the
+/// sockets. After the timeout, names outside the cluster are resolved, and the others get SERVFAIL.
 const ZONE_TIMEOUT: Duration = Duration::from_secs(10);
 const ZONE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum time to wait for the answers to the last queries.
@@ -107,6 +107,8 @@ fn bind_socket(address: IpAddr, kind: SocketType, netns: Option<&Path>) -> io::R
     } else {
         sockopt::set_ip_freebind(&socket, true)?;
     }
+    // For TCP, this option allows binding while old connections are in `TIME_WAIT`. UDP has no such
+    // state, and there the option would let a second socket bind the same port.
     sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
 
     rustix::net::bind(&socket, &SocketAddr::new(address, DNS_LISTEN_PORT))?;

@@ -15,7 +15,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Bind request of one pod, with its retries.
 #[derive(Debug)]
-pub struct BindAttempt<'a> {
+pub struct BindProgress<'a> {
     uid: &'a str,
     node: &'a str,
     retries: u32,
@@ -29,7 +29,7 @@ pub enum BindOutcome {
     /// The request may have succeeded: repeat it after this delay. It is idempotent, because it
     /// binds the pod to the same node.
     RetryAfter(Duration),
-    /// Read the pod and pass it to [`BindAttempt::read`].
+    /// Read the pod and pass it to [`BindProgress::on_pod_read`].
     Read,
     /// The pod is bound to the requested node.
     Bound,
@@ -37,9 +37,9 @@ pub enum BindOutcome {
     Fail,
 }
 
-// === impl BindAttempt ===
+// === impl BindProgress ===
 
-impl<'a> BindAttempt<'a> {
+impl<'a> BindProgress<'a> {
     /// Creates the bind request of the pod with this uid.
     pub fn new(uid: &'a str, node: &'a str) -> Self {
         Self {
@@ -68,7 +68,7 @@ impl<'a> BindAttempt<'a> {
 
     /// Handles the pod as read from the API server, or the error. Never returns
     /// [`BindOutcome::Read`].
-    pub fn read(&mut self, pod: Result<&Pod, &ClientError>) -> BindOutcome {
+    pub fn on_pod_read(&mut self, pod: Result<&Pod, &ClientError>) -> BindOutcome {
         match pod {
             Ok(pod) if is_bound(pod, self.uid, self.node) => BindOutcome::Bound,
             Err(error) if error.is_transient() => BindOutcome::RetryAfter(self.backoff()),
@@ -109,7 +109,7 @@ mod tests {
 
     /// Checks the next steps after these errors: a delay in milliseconds, `read` or `fail`.
     fn check(codes: &[i32], expected: &str) {
-        let mut binding = BindAttempt::new("u", "n");
+        let mut binding = BindProgress::new("u", "n");
         let steps = codes
             .iter()
             .map(|code| match binding.failed(&error(*code)) {
@@ -145,7 +145,7 @@ mod tests {
             }))
             .unwrap()
         };
-        let read = |pod: Result<&Pod, &ClientError>| BindAttempt::new("u", "n").read(pod);
+        let read = |pod: Result<&Pod, &ClientError>| BindProgress::new("u", "n").on_pod_read(pod);
         assert_eq!(read(Ok(&pod("u", "n"))), BindOutcome::Bound);
         assert_eq!(read(Ok(&pod("v", "n"))), BindOutcome::Fail);
         assert_eq!(read(Ok(&pod("u", "other"))), BindOutcome::Fail);

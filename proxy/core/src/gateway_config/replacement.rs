@@ -1,8 +1,9 @@
 //! Finds the Services whose requests wait for the next pod when they have no endpoint
 //! (docs/adr/058-scale-to-zero.md).
 //!
-//! All Services of Apps qualify. The gateway knows them before any pod is deleted, so it can hold
-//! even the first request that arrives after the deletion.
+//! An App is a resource that holds all objects of one revision of an application
+//! (docs/adr/055-apps.md). All Services of Apps qualify. The gateway knows them before any pod is
+//! deleted, so it can hold even the first request that arrives after the deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +38,8 @@ impl AppServices {
             CacheChange::Applied { new, .. }
                 if new.label(APP_LABEL).is_some() && has_selector(new) =>
             {
-                self.0.entry(new.key().to_string()).or_default().is_deleted = false;
+                let service = self.0.entry(new.key().to_string()).or_default();
+                service.is_deleted = false;
                 true
             }
             CacheChange::Applied { new, .. } => self.0.remove(&new.key().to_string()).is_some(),
@@ -52,8 +54,9 @@ impl AppServices {
         }
     }
 
-    /// Returns the Services in `routed` whose requests are held while there is no endpoint.
-    pub(super) fn services_awaiting_pod(
+    /// Forgets the deleted Services that are no longer in `routed`, and records the ready pods of
+    /// the Services in `routed`. Returns those whose requests are held while there is no endpoint.
+    pub(super) fn refresh_services_awaiting_pod(
         &mut self,
         routed: &BTreeSet<Arc<str>>,
         slices_of: &dyn Fn(&str) -> Vec<Arc<EndpointSlice>>,
@@ -63,7 +66,11 @@ impl AppServices {
 
         let mut awaiting_pod = BTreeSet::new();
         for (name, service) in &mut self.0 {
-            if routed.contains(name.as_str()) && service.expects_pod(&slices_of(name.as_str())) {
+            if !routed.contains(name.as_str()) {
+                continue;
+            }
+            let expects_pod = service.observe_endpoints(&slices_of(name.as_str()));
+            if expects_pod {
                 awaiting_pod.insert(name.clone());
             }
         }
@@ -76,7 +83,7 @@ impl AppServices {
 impl AppService {
     /// Records the ready pods, and returns whether it is worth waiting for a pod. It is not if the
     /// last ready pods became unready, or if the workloads are scaled to 0.
-    fn expects_pod(&mut self, slices: &[Arc<EndpointSlice>]) -> bool {
+    fn observe_endpoints(&mut self, slices: &[Arc<EndpointSlice>]) -> bool {
         let endpoints = slices
             .iter()
             .flat_map(|slice| slice.endpoints.iter().flatten());

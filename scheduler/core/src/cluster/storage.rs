@@ -20,6 +20,10 @@ use k8s_openapi::api::storage::v1::{
 
 use crate::pod::PodInfo;
 
+type NodeName = String;
+type AttachmentName = String;
+type VolumeName = String;
+
 /// Object of one of the storage kinds that the scheduler watches.
 #[derive(Clone, Debug)]
 pub enum StorageObject {
@@ -61,7 +65,7 @@ pub(crate) struct StorageCache {
     pub(crate) csi_nodes: BTreeMap<String, Arc<CSINode>>,
     pub(crate) capacities: BTreeMap<ObjectKey, Capacity>,
     /// Name of the attached volume, by node and by the name of the attachment.
-    attachments: BTreeMap<(String, String), String>,
+    attachments: BTreeMap<(NodeName, AttachmentName), VolumeName>,
     /// Number of placed pods that use each claim.
     pods_per_claim: BTreeMap<ObjectKey, usize>,
 }
@@ -207,6 +211,8 @@ impl StorageCache {
         &'a self,
         claim: &'a PersistentVolumeClaim,
     ) -> impl Iterator<Item = &'a VolumeInfo> {
+        // The index only has the namespace and name of a claim. The filter also checks the UID,
+        // which excludes volumes that are reserved for an earlier claim with the same name.
         self.with_claim_ref(Some(claim.key()))
             .filter(|volume| is_reserved_for(&volume.object, claim))
     }
@@ -244,10 +250,12 @@ impl StorageCache {
 
     pub(super) fn remove_user(&mut self, pod: &PodInfo) {
         for claim in &pod.claims {
-            if let Some(count) = self.pods_per_claim.remove(&claim.key)
-                && count > 1
-            {
-                self.pods_per_claim.insert(claim.key.clone(), count - 1);
+            let Some(count) = self.pods_per_claim.get_mut(&claim.key) else {
+                continue;
+            };
+            *count -= 1;
+            if *count == 0 {
+                self.pods_per_claim.remove(&claim.key);
             }
         }
     }

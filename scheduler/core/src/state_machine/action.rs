@@ -24,7 +24,7 @@ use crate::queue::SchedulingAttempts;
 /// write fails, the pod's next attempt repeats it.
 #[derive(Debug)]
 pub enum SchedulerAction {
-    /// Bind a pod. If the outcome is unknown, continue as [`crate::binding::BindAttempt`] says.
+    /// Bind a pod. If the outcome is unknown, continue as [`crate::binding::BindProgress`] says.
     Bind(BindRequest),
     /// Patch a PersistentVolumeClaim or PersistentVolume.
     PatchVolume(Box<VolumeRequest>),

@@ -1,5 +1,9 @@
 //! Messages between the source and the replica. Each request gets one response.
 //!
+//! A *cut* is the state of a volume at one point in time. A *group* is a set of volumes that are
+//! cut at the same time. To transfer a cut of a group, the source sends `Begin`, then any number of
+//! `Compare` and `Write` requests, and finally `Commit`.
+//!
 //! ```text
 //! frame = length: u32 | message as JSON | length: u32 | data, compressed with zstd
 //! ```
@@ -24,6 +28,11 @@ pub(super) const MAX_DATA_BYTES: usize = 4 << 20;
 const MAX_JSON_BYTES: usize = 1 << 20;
 const COMPRESSION_LEVEL: i32 = 1;
 
+/// Position of a chunk in its volume, in bytes.
+pub(super) type ChunkOffset = u64;
+/// Result of [`hash`] for a chunk.
+pub(super) type ChunkHash = u128;
+
 /// Connection between two nodes.
 pub trait Stream: Read + Write + Send {}
 
@@ -32,17 +41,18 @@ impl<T: Read + Write + Send> Stream for T {}
 /// Identifies the state of a volume at one point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cut {
-    /// Increases with each cut, also across promotions.
+    /// Increases with each cut, even when a replica is promoted to be the new source.
     pub number: u64,
-    /// Random, because a restored disk uses a number twice.
+    /// Random value that tells cuts apart, because `number` can repeat after a disk is restored.
     pub id: u64,
 }
 
 /// Message from the source to the replica.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Begins a cut of a group. Later requests name a volume by its index. If the group is idle,
-    /// and the replicas have the cuts that their sources expect, this is the whole cut.
+    /// Begins the transfer of a cut. Later requests name a volume by its index in `volumes`. If the
+    /// group is unchanged and the replicas have the expected cuts, the response is `Acknowledged`,
+    /// and no further request follows for this cut.
     Begin {
         volumes: Vec<Offer>,
         /// Time since the source found the group unchanged. `None` if the group has changes.
@@ -51,7 +61,7 @@ pub(super) enum Request {
     /// Asks which chunks, given by their offsets, have a different hash in the replica.
     Compare {
         index: usize,
-        hashes: Vec<(u64, u128)>,
+        hashes: Vec<(ChunkOffset, ChunkHash)>,
     },
     /// Stages blocks, in this order.
     Write(Vec<Extent>),
@@ -63,8 +73,8 @@ pub(super) enum Request {
 /// Answer of the replica to a [`Request`].
 #[derive(Serialize, Deserialize)]
 pub(super) enum Response {
-    Begun(Vec<Holding>),
-    Differing(Vec<u64>),
+    Begun(Vec<ReplicaState>),
+    Differing(Vec<ChunkOffset>),
     Written,
     Acknowledged,
     Failed { is_full: bool, message: String },
@@ -80,29 +90,34 @@ pub(super) struct Offer {
     pub number: u64,
     /// Cut that the source expects the replica to have. `None` during a full copy.
     pub base: Option<Cut>,
-    /// Last [`Holding::staging`] that the source received.
-    pub staging: Option<u64>,
+    /// Last [`ReplicaState::staging_token`] that the source received.
+    #[serde(rename = "staging")]
+    pub staging_token: Option<u64>,
 }
 
 /// State of a replica at the beginning of a cut.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Holding {
+pub(super) struct ReplicaState {
     /// Last committed cut. `None` until the first copy is complete.
     pub cut: Option<Cut>,
     /// Random number that changes whenever staged blocks are dropped.
-    pub staging: u64,
+    #[serde(rename = "staging")]
+    pub staging_token: u64,
 }
 
-/// Whole blocks of a volume. Unless they are a hole, they are the next bytes of the frame's data.
+/// Range of whole blocks of a volume. The data of the frame holds the contents of the extents, one
+/// after the other. An extent that is a hole has no bytes there.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Extent {
-    pub index: usize,
+    /// Position of the volume in [`Request::Begin`].
+    #[serde(rename = "index")]
+    pub volume_index: usize,
     pub range: Range<u64>,
     pub is_hole: bool,
 }
 
 /// Returns the first 128 bits of the SHA-256 hash of a chunk.
-pub(super) fn hash(chunk: &[u8]) -> u128 {
+pub(super) fn hash(chunk: &[u8]) -> ChunkHash {
     let digest = ring::digest::digest(&ring::digest::SHA256, chunk);
     digest
         .as_ref()

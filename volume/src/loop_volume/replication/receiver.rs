@@ -159,12 +159,12 @@ impl Connection<'_> {
     }
 
     fn begin(&self, group: &mut [Locked<'_>], idle_for: Option<Duration>) -> io::Result<Response> {
-        let mut holdings = Vec::new();
+        let mut replica_states = Vec::new();
         let mut is_current = true;
         for (replica, offer) in group.iter_mut().zip(&self.group) {
-            let holding = replica.begin(offer, &|bytes| self.require_space(bytes))?;
-            is_current &= holding.cut.is_some() && holding.cut == offer.base;
-            holdings.push(holding);
+            let replica_state = replica.begin(offer, &|bytes| self.require_space(bytes))?;
+            is_current &= replica_state.cut.is_some() && replica_state.cut == offer.base;
+            replica_states.push(replica_state);
         }
 
         // An idle group whose replicas are current needs no further requests.
@@ -174,7 +174,7 @@ impl Connection<'_> {
             }
             return Ok(Response::Acknowledged);
         }
-        Ok(Response::Begun(holdings))
+        Ok(Response::Begun(replica_states))
     }
 
     fn write(
@@ -186,12 +186,12 @@ impl Connection<'_> {
         // Validate all extents, and sort their data by volume, before anything is written.
         let mut pieces = vec![Vec::new(); group.len()];
         for Extent {
-            index,
+            volume_index,
             range,
             is_hole,
         } in extents
         {
-            let offer = self.group.get(*index).ok_or_else(invalid)?;
+            let offer = self.group.get(*volume_index).ok_or_else(invalid)?;
             replica::check_range(range, offer.size)?;
             let length = if *is_hole {
                 0
@@ -199,7 +199,7 @@ impl Connection<'_> {
                 (range.end - range.start) as usize
             };
             let blocks = data.split_off(..length).ok_or_else(invalid)?;
-            pieces[*index].push((range.clone(), blocks));
+            pieces[*volume_index].push((range.clone(), blocks));
         }
 
         for (replica, pieces) in group.iter_mut().zip(pieces) {

@@ -24,7 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
 
-use super::protocol::{self, CHUNK, Cut, Holding, Offer, invalid};
+use super::protocol::{self, CHUNK, Cut, Offer, ReplicaState, invalid};
 use super::{Files, Source, VolumeId, acquire, random};
 use crate::loop_volume::changes::{BLOCK, BlockSet, Reader};
 use crate::loop_volume::{disable_copy_on_write, extents};
@@ -76,7 +76,7 @@ struct Inner {
     cut_at: Option<Instant>,
     /// Number of the latest connection.
     connection: u64,
-    /// See [`Holding::staging`]. `None` until a source begins a cut.
+    /// See [`ReplicaState::staging_token`]. `None` until a source begins a cut.
     staging: Option<u64>,
     staged: BlockSet,
 }
@@ -378,7 +378,11 @@ impl Replica {
 
 impl Locked<'_> {
     /// Prepares for the blocks of a source. It writes nothing if the replica is complete.
-    pub fn begin(&mut self, offer: &Offer, require_space: RequireSpace<'_>) -> io::Result<Holding> {
+    pub fn begin(
+        &mut self,
+        offer: &Offer,
+        require_space: RequireSpace<'_>,
+    ) -> io::Result<ReplicaState> {
         // The replica is ahead if the source has lost cuts, for example with a restored disk.
         let is_ahead = self
             .inner
@@ -397,7 +401,7 @@ impl Locked<'_> {
 
         // The staged blocks are only useful if the source knows which blocks they are.
         let staging = match self.inner.staging {
-            Some(staging) if offer.staging == Some(staging) => staging,
+            Some(staging) if offer.staging_token == Some(staging) => staging,
             _ => {
                 self.drop_staged()?;
                 random()?
@@ -419,9 +423,9 @@ impl Locked<'_> {
         }
 
         self.inner.staging = Some(staging);
-        Ok(Holding {
+        Ok(ReplicaState {
             cut: self.inner.cut.map(|(cut, _)| cut),
-            staging,
+            staging_token: staging,
         })
     }
 

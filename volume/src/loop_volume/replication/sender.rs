@@ -96,7 +96,7 @@ pub fn send_cut(
 
     // After an error, the next cut must send the blocks that the replica did not confirm.
     for extent in sender.extents.into_iter().filter(|extent| !extent.is_hole) {
-        group[extent.index].changes.mark(extent.range);
+        group[extent.volume_index].changes.mark(extent.range);
     }
 
     let began = sent?;
@@ -182,7 +182,7 @@ impl Sender<'_> {
                 is_thin: *is_thin,
                 number: source.number()?,
                 base: progress.base,
-                staging: progress.staging,
+                staging_token: progress.staging,
             });
         }
 
@@ -193,9 +193,11 @@ impl Sender<'_> {
         };
         match self.call(&Request::Begin { volumes, idle_for }, &[])? {
             Response::Acknowledged if is_idle => Ok(true),
-            Response::Begun(holdings) if holdings.len() == self.members.len() => {
-                for (member, holding) in self.members.iter_mut().zip(&holdings) {
-                    member.source.handle_holding(member.progress, holding);
+            Response::Begun(replica_states) if replica_states.len() == self.members.len() => {
+                for (member, replica_state) in self.members.iter_mut().zip(&replica_states) {
+                    member
+                        .source
+                        .handle_replica_state(member.progress, replica_state);
                 }
                 Ok(false)
             }
@@ -341,7 +343,7 @@ impl Sender<'_> {
             self.members[index].progress.sent.insert(range.clone());
         }
         self.extents.push(Extent {
-            index,
+            volume_index: index,
             range,
             is_hole: data.is_empty(),
         });

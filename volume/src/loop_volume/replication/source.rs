@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 use super::full_copy::{Cause, FullCopyLog};
-use super::protocol::{Cut, Holding};
+use super::protocol::{Cut, ReplicaState};
 use super::{Files, VolumeId, acquire};
 use crate::loop_device::LoopDevice;
 use crate::loop_volume::changes::{BlockSet, Changes, Gap, Suspended};
@@ -47,7 +47,7 @@ pub(super) struct Progress {
     pub pending: Option<Cut>,
     /// Node that has acknowledged `base`, and the size of the volume then.
     pub acknowledged: Option<(String, u64)>,
-    /// See [`Holding::staging`].
+    /// See [`ReplicaState::staging_token`].
     pub staging: Option<u64>,
     /// Blocks that were staged since `base`.
     pub sent: BlockSet,
@@ -307,19 +307,23 @@ impl Source {
     }
 
     /// Decides from the state of the replica whether to continue or to compare the whole volume.
-    pub(super) fn handle_holding(&self, progress: &mut Progress, holding: &Holding) {
+    pub(super) fn handle_replica_state(
+        &self,
+        progress: &mut Progress,
+        replica_state: &ReplicaState,
+    ) {
         // The replica may have committed a cut whose acknowledgement was lost.
-        if holding.cut.is_some() && holding.cut == progress.pending {
-            progress.base = holding.cut;
+        if replica_state.cut.is_some() && replica_state.cut == progress.pending {
+            progress.base = replica_state.cut;
         }
-        let previous_staging = progress.staging.replace(holding.staging);
-        let has_staged_blocks = previous_staging == Some(holding.staging);
+        let previous_staging = progress.staging.replace(replica_state.staging_token);
+        let has_staged_blocks = previous_staging == Some(replica_state.staging_token);
 
         if progress.base.is_none() {
             if !has_staged_blocks {
                 self.start_comparison(progress, Cause::ReplicaInterrupted);
             }
-        } else if progress.base != holding.cut {
+        } else if progress.base != replica_state.cut {
             self.start_comparison(progress, Cause::CutMismatch);
         } else if !has_staged_blocks {
             // The replica dropped the blocks that were sent since the base, so send them again.
@@ -330,7 +334,7 @@ impl Source {
         }
 
         if progress.base.is_none() {
-            self.full_copy_log.lock().start(holding.cut.is_some());
+            self.full_copy_log.lock().start(replica_state.cut.is_some());
         }
     }
 

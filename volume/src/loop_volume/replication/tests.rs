@@ -626,7 +626,7 @@ fn invalid_requests_leave_the_replica_unchanged() {
     let [a, b] = Node::pair(Content::Block, 1, 1);
     let write = |index, range| {
         Request::Write(vec![Extent {
-            index,
+            volume_index: index,
             range,
             is_hole: false,
         }])
@@ -657,7 +657,7 @@ fn invalid_requests_leave_the_replica_unchanged() {
             is_thin: false,
             number: 9,
             base: None,
-            staging: None,
+            staging_token: None,
         };
         let (mut ours, mut theirs) = UnixStream::pair().unwrap();
         protocol::send(

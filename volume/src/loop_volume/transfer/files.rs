@@ -38,9 +38,9 @@ pub(super) fn path_of(file: &impl AsRawFd) -> PathBuf {
 }
 
 /// Returns the names and values of a file's extended attributes, sorted by name.
-fn read_xattrs(location: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
+fn read_xattrs(host_path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut buffer = [MaybeUninit::<u8>::uninit(); MAX_XATTR_BYTES];
-    let (names, _) = rustix::fs::llistxattr(location, &mut buffer)?;
+    let (names, _) = rustix::fs::llistxattr(host_path, &mut buffer)?;
     let names = names.to_vec();
 
     let mut xattrs = Vec::new();
@@ -48,7 +48,7 @@ fn read_xattrs(location: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
         .split(|byte| *byte == 0)
         .filter(|name| !name.is_empty())
     {
-        let (value, _) = rustix::fs::lgetxattr(location, OsStr::from_bytes(name), &mut buffer)?;
+        let (value, _) = rustix::fs::lgetxattr(host_path, OsStr::from_bytes(name), &mut buffer)?;
         let name = String::from_utf8(name.to_vec())
             .map_err(|_| io::Error::other("the name of an extended attribute is not UTF-8"))?;
         xattrs.push((name, value.to_vec()));
@@ -58,25 +58,25 @@ fn read_xattrs(location: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     Ok(xattrs)
 }
 
-/// Reads the metadata of the file at `location`, whose path in its volume is `path`.
-pub(super) fn read_entry(location: &Path, path: PathBuf) -> io::Result<Entry> {
-    let metadata = fs::symlink_metadata(location)?;
+/// Reads the metadata of the file at `host_path`. The entry names the file by `path_in_volume`.
+pub(super) fn read_entry(host_path: &Path, path_in_volume: PathBuf) -> io::Result<Entry> {
+    let metadata = fs::symlink_metadata(host_path)?;
     let target = if metadata.is_symlink() {
-        fs::read_link(location)?
+        fs::read_link(host_path)?
     } else {
         PathBuf::new()
     };
     Ok(Entry {
         target: target.into_os_string().into_vec(),
-        xattrs: read_xattrs(location)?,
-        ..entry_of(path, &metadata)
+        xattrs: read_xattrs(host_path)?,
+        ..entry_of(path_in_volume, &metadata)
     })
 }
 
 /// Returns the entry of a file, without its link target and extended attributes.
-pub(super) fn entry_of(path: PathBuf, metadata: &Metadata) -> Entry {
+pub(super) fn entry_of(path_in_volume: PathBuf, metadata: &Metadata) -> Entry {
     Entry {
-        path: path.into_os_string().into_vec(),
+        path: path_in_volume.into_os_string().into_vec(),
         mode: metadata.mode(),
         uid: metadata.uid(),
         gid: metadata.gid(),
