@@ -36,7 +36,7 @@ def test_shared_volumes(guest: Guest) -> None:
     assert remote("cat", "/data/from-local").output == "one"
     assert local("cat", "/data/from-remote").output == "two"
 
-    # The node of a client can connect, but needs the key. The test of `volume_store::nfs` checks that.
+    # The node of a client can connect, but needs the key. `volume_store::nfs` tests that.
     connect = ["nc", "-w", "10", mount["server"], "2049", "-e", "/busybox", "true"]
     assert two_nodes.busybox(guest, "host")(*connect, check=False).ok
     assert not two_nodes.busybox(guest, "stranger")(*connect, check=False).ok

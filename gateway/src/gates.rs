@@ -256,7 +256,7 @@ impl Activity {
             // Held requests wake up together, so each needs a send slot afterwards (see `Hold`).
             needs_send_slot = true;
 
-            // A draining process gets no more configurations, so it would wait in vain.
+            // A draining process gets no more configurations, so waiting cannot help.
             if Instant::now() >= deadline || draining.is_cancelled() {
                 return Err(Failure::NotStarted);
             }
