@@ -3,7 +3,8 @@
 use crate::sources;
 
 /// How the command of a step may begin. Publishing is the one step that only GitHub can do.
-const COMMANDS: [&str; 4] = [
+const COMMANDS: [&str; 5] = [
+    "cargo deny ",
     ".ci/run",
     ".ci/install ",
     "cargo xtask ",

@@ -56,8 +56,8 @@ fn has_test(path: &str, name: &str, sources: &[Source]) -> bool {
     match sources.iter().find(|source| source.path == path) {
         // Tests with a harness of their own have their names in strings.
         Some(file) => {
-            file.text.contains(&format!("fn {name}()"))
-                || file.text.contains(&format!("(\"{name}\","))
+            let code: String = file.text.split_whitespace().collect();
+            file.text.contains(&format!("fn {name}()")) || code.contains(&format!("(\"{name}\","))
         }
         // The check of links finds a script that does not exist.
         None => path.contains(&format!("/{name}.")),
