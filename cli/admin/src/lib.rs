@@ -1,7 +1,7 @@
 //! Administration of an Orlop cluster: commands that kubectl does not have.
 //!
 //! They are clients of the API, and build for any operating system. To add one, copy the file of a similar one and register
-//! it in `orlop/src/admin_commands.rs`.
+//! it in `orlop/src/admin.rs`.
 
 // These macros do not escape control characters. Use `print_line` and `report!`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]

@@ -9,7 +9,7 @@
 //! Pods of other nodes are reached through the device of the WireGuard process, which sets its
 //! routes itself. Plain routes are for local clusters and trusted networks.
 //!
-//! [`network_core`] decides on peers, routes and addresses. A pod has one address of each IP family
+//! [`pod_network_core`] decides on peers, routes and addresses. A pod has one address of each IP family
 //! of the cluster.
 
 mod cluster_filter;

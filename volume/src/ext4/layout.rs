@@ -68,7 +68,7 @@ impl Layout {
     }
 
     /// Returns the layout for a thin volume. Journal and inode tables are always allocated, so
-    /// their size follows that of the disk if the volume is larger.
+    /// their size follows the size of the disk if the volume is larger.
     pub fn thin(bytes: u64, disk_bytes: u64) -> Self {
         let mut layout = Self {
             is_thin: true,

@@ -115,7 +115,7 @@ pub fn pack(
 }
 
 /// Writes the upper directory of a container as an uncompressed OCI layer, without changing it. The
-/// arguments are those of [`crate::normalize`].
+/// arguments are the same as for [`crate::normalize`].
 ///
 /// The container may be running. A file that it deletes meanwhile is left out, one that grows is
 /// cut at the size that it had, and one that shrinks is an error.
