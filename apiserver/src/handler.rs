@@ -469,7 +469,7 @@ impl ServerState {
             let attributes = if is_heartbeat_path {
                 heartbeats::required_permission()
             } else {
-                AuthzAttributes::of(info, &verb)
+                AuthzAttributes::from_request(info, &verb)
             };
             check_audited(cluster, &caller.user, &attributes, &audit)
         });

@@ -27,7 +27,10 @@ pub fn check(metadata: &Metadata) -> Result<Vec<String>> {
 /// Returns the height of each folder in the diagram. A folder is a word that ends with a slash, and
 /// the folders of one line form a layer.
 fn parse_diagram(page: &str) -> Result<BTreeMap<&str, usize>> {
-    let diagram = page.split("```").nth(1).with_context(|| format!("{PAGE} has no diagram"))?;
+    let diagram = page
+        .split("```")
+        .nth(1)
+        .with_context(|| format!("{PAGE} has no diagram"))?;
 
     let mut heights = BTreeMap::new();
     for (height, line) in diagram.lines().rev().enumerate() {

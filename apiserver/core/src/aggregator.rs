@@ -63,7 +63,7 @@ pub fn plan(
     authz::check_audited(
         state,
         user,
-        &AuthzAttributes::of(info, &info.method_verb()),
+        &AuthzAttributes::from_request(info, &info.method_verb()),
         audit,
     )?;
     check_path(info)?;

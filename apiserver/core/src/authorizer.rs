@@ -59,7 +59,7 @@ impl<'a> AuthzAttributes<'a> {
 
     /// Returns the attributes of a request. `method_verb` is the lower-case HTTP method, the verb
     /// of non-resource requests.
-    pub fn of(info: &'a RequestInfo, method_verb: &'a str) -> AuthzAttributes<'a> {
+    pub fn from_request(info: &'a RequestInfo, method_verb: &'a str) -> AuthzAttributes<'a> {
         if !info.is_resource {
             return AuthzAttributes {
                 verb: method_verb,

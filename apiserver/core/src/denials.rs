@@ -70,7 +70,7 @@ impl Denials {
             return None;
         }
 
-        let attributes = AuthzAttributes::of(info, "");
+        let attributes = AuthzAttributes::from_request(info, "");
         let resource = attributes.full_resource();
         let bytes = user.name.len()
             + info.group.len()

@@ -143,7 +143,7 @@ impl KeyId for TokenKey {
 
 impl<K: KeyId + Clone> KeyRotation<K> {
     /// Creates a rotation with only a current key.
-    pub fn of(current: K) -> KeyRotation<K> {
+    pub fn new(current: K) -> KeyRotation<K> {
         KeyRotation {
             current,
             next: None,

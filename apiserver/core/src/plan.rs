@@ -142,7 +142,7 @@ fn plan(
     authz::check_audited(
         state,
         user,
-        &AuthzAttributes::of(info, &method),
+        &AuthzAttributes::from_request(info, &method),
         &progress.audit,
     )?;
     if request.body.len() > state.config.max_body {

@@ -23,7 +23,7 @@ pub const KIND: &str = "PodIdentity";
 
 /// Returns the identity of a stored pod, as JSON. A pod that has finished or uses the network of
 /// its node has no address of its own.
-pub fn of(stored: &[u8]) -> Vec<u8> {
+pub fn project(stored: &[u8]) -> Vec<u8> {
     let field = |path: &[&str]| parse_field(stored, path);
     let is_terminal = field(&["status", "phase"])
         .as_str()
@@ -84,7 +84,7 @@ mod tests {
         let metadata = json!({"name": "p", "namespace": "n", "uid": "u", "resourceVersion": "7",
             "labels": {"app": "web"}, "annotations": {"secret": "s"}});
         let pod = json!({"metadata": metadata, "spec": spec, "status": {"phase": phase, "podIP": "10.244.0.2"}});
-        serde_json::from_slice(&of(pod.to_string().as_bytes())).unwrap()
+        serde_json::from_slice(&project(pod.to_string().as_bytes())).unwrap()
     }
 
     #[test]
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn dual_stack_pod_has_both_addresses() {
         let pod = json!({"status": {"podIP": "10.244.0.2", "podIPs": [{"ip": "10.244.0.2"}, {"ip": "fd00::2"}]}});
-        let identity: Value = serde_json::from_slice(&of(pod.to_string().as_bytes())).unwrap();
+        let identity: Value = serde_json::from_slice(&project(pod.to_string().as_bytes())).unwrap();
         assert_eq!(
             [&identity["ip"], &identity["secondaryIP"]],
             ["10.244.0.2", "fd00::2"]

@@ -105,14 +105,14 @@ pub fn is_authorized(
     headers: &HeaderMap,
 ) -> bool {
     let method = info.method_verb();
-    let attributes = AuthzAttributes::of(info, &method);
+    let attributes = AuthzAttributes::from_request(info, &method);
 
     // These streams need the verb `create` even over a WebSocket, which is opened with GET.
     let needs_create =
         is_for_pods(info) && matches!(attributes.subresource, "exec" | "attach" | "portforward");
     let create = AuthzAttributes {
         verb: "create",
-        ..AuthzAttributes::of(info, &method)
+        ..AuthzAttributes::from_request(info, &method)
     };
     let allows = |user: &User| {
         authz::authorize(state, user, &attributes).allowed()

@@ -92,8 +92,8 @@ pub(super) fn load_or_create_initial_keyring(
     check_pair(&cert_path, &parse_cert(&cert_path, &pem)?, &key)?;
 
     Ok(Keyring {
-        ca: KeyRotation::of(authority_key(&pem, &key.serialize_pem())?),
-        token_key: KeyRotation::of(load_or_create_token_key(&dir.join("sa.key"))?),
+        ca: KeyRotation::new(authority_key(&pem, &key.serialize_pem())?),
+        token_key: KeyRotation::new(load_or_create_token_key(&dir.join("sa.key"))?),
         store_key: 0,
     })
 }

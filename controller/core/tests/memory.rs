@@ -189,7 +189,7 @@ fn add_packed<K: TypedObject, P: Packed<K> + CacheObject + FromJson>(
     json: &str,
 ) {
     let change = watched(informer, P::from_json(json).expect("an object"));
-    let kind = CachedKind::of::<K>().packed_if_numerous();
+    let kind = CachedKind::decoded::<K>().packed_if_numerous();
     manager.update(Timestamp::UNIX_EPOCH, |cache| {
         cache.apply_any(&kind, change.into_any())
     });

@@ -101,7 +101,7 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
     if attempt.record.is_backing_off(Timestamp::now()) {
         return Ok(());
     }
-    let contents = Contents::of(attempt.read_tls_secret().await?.as_ref(), request);
+    let contents = Contents::from_secret(attempt.read_tls_secret().await?.as_ref(), request);
     let is_current = contents.is_current(Timestamp::now());
     if is_current && request.is_cleanup {
         return attempt.clean_up().await;

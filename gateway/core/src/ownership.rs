@@ -222,7 +222,10 @@ impl Name {
         } else {
             Name::Hostname(hostname.to_owned())
         };
-        [Name::Port(port, Transport::of(protocol)), hostname]
+        [
+            Name::Port(port, Transport::from_protocol(protocol)),
+            hostname,
+        ]
     }
 }
 
@@ -230,7 +233,7 @@ impl Name {
 
 impl Transport {
     /// Returns the transport of a protocol.
-    pub fn of(protocol: &Protocol) -> Transport {
+    pub fn from_protocol(protocol: &Protocol) -> Transport {
         match protocol {
             Protocol::Http(_) => Transport::Http,
             Protocol::Https(..) | Protocol::TlsPassthrough(_) | Protocol::TlsTerminate(..) => {

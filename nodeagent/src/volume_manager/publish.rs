@@ -122,7 +122,7 @@ impl VolumeManager {
                     .client
                     .get_opt::<CSIDriver>(None, &volume.driver)
                     .await?;
-                DriverPolicy::of(object.as_ref())
+                DriverPolicy::from_driver(object.as_ref())
             }
         };
         policy.check(&volume)?;

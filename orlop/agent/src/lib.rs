@@ -333,6 +333,7 @@ impl NodeProcess {
         else {
             bail!("not a node with containers");
         };
+
         let host = &flags.host;
         let overlay_addresses = self
             .wireguard
@@ -347,6 +348,7 @@ impl NodeProcess {
             host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events);
         self.spawn("host networks", overlaps);
         let unreachable_nodes = self.spawn_pod_network(name, network, &informers);
+
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
         let surroundings = Surroundings {
             host_addresses: hostnet::links::watch_addresses(netns.as_deref()).await?,
@@ -354,6 +356,7 @@ impl NodeProcess {
             has_proxy: !flags.disable_proxy,
         };
         let gateway = NodeGateway::new(name, *address, settings, surroundings);
+
         let networks = &file.networks;
         let runtime = &self.runtime;
         let endpoints = gateway.endpoints();
@@ -369,6 +372,7 @@ impl NodeProcess {
         );
         let policies = policies.await?;
         self.spawn("network policies", policies);
+
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.dns_ips());
         let sources = overlay_addresses
             .iter()
@@ -395,19 +399,13 @@ impl NodeProcess {
         } else {
             self.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
-        let blobs = cluster_images::connect(
-            self.runtime.images(),
-            state_dir,
-            client,
-            host.eviction().hard,
-        )?;
+
+        let thresholds = host.eviction().hard;
+        let blobs = cluster_images::connect(self.runtime.images(), state_dir, client, thresholds)?;
         self.tasks.spawn(Arc::clone(&blobs).maintain());
-        let mut config = kubelet_config(
-            file,
-            flags,
-            overlay_addresses,
-            self.spawn_server_list(path, file, &informers),
-        )?;
+
+        let tunnels = self.spawn_server_list(path, file, &informers);
+        let mut config = kubelet_config(file, flags, overlay_addresses, tunnels)?;
         config.resolv_conf = dns.resolv_conf;
         config.unreachable_nodes = unreachable_nodes;
         config.server_clock_steps = clock_steps;
@@ -417,6 +415,7 @@ impl NodeProcess {
             NodeImageServices::open(&self.runtime, blobs, state_dir).await?,
         ));
         self.spawn_node_agent(config, host, informers);
+
         let version = env!("CARGO_PKG_VERSION");
         let servers = &file.servers;
         tracing::info!(target: "orlop::process", version, node = name, %address, ?servers, "agent started");

@@ -71,8 +71,8 @@ pub fn restore(
         .decode(&metadata.token_seed)
         .context("unsupported backup format: tokenSeed")?;
     let keyring = Keyring {
-        ca: KeyRotation::of(pki::authority_key(&metadata.ca, &metadata.ca_key)?),
-        token_key: KeyRotation::of(pki::token_key(&token_key)?),
+        ca: KeyRotation::new(pki::authority_key(&metadata.ca, &metadata.ca_key)?),
+        token_key: KeyRotation::new(pki::token_key(&token_key)?),
         store_key: 0,
     };
     let layout = DataDir::prepare(data_dir)?;

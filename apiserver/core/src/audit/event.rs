@@ -64,7 +64,7 @@ impl AuditEvent {
             "level": settings.level,
             "auditID": request.id,
             "requestURI": truncate(request.uri.as_bytes(), MAX_URI),
-            "verb": AuthzAttributes::of(info, &info.method_verb()).verb,
+            "verb": AuthzAttributes::from_request(info, &info.method_verb()).verb,
             "user": request.user.map_or_else(|| json!({}), User::to_json),
             "sourceIPs": source_ips(request.headers, request.peer),
             "requestReceivedTimestamp": api::time::format_micro(request.received),

@@ -138,7 +138,7 @@ impl AuditPolicy {
     /// impersonation, or `None` if authentication has failed.
     pub fn evaluate(&self, user: Option<&User>, info: &RequestInfo) -> Option<AuditSettings> {
         let method = info.method_verb();
-        let attributes = AuthzAttributes::of(info, &method);
+        let attributes = AuthzAttributes::from_request(info, &method);
         let rule = self
             .rules
             .iter()

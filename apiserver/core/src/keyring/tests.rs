@@ -17,8 +17,8 @@ fn keyring() -> Keyring {
         private_key: String::new(),
     };
     Keyring {
-        ca: KeyRotation::of(ca_key("a")),
-        token_key: KeyRotation::of(token),
+        ca: KeyRotation::new(ca_key("a")),
+        token_key: KeyRotation::new(token),
         store_key: 0,
     }
 }

@@ -226,7 +226,7 @@ pub fn shared_line(event: &KvEvent, kind: WatchEventType, encoding: SharedEncodi
     let object = event_object(event, kind, &ConvertedObjects::new());
     match encoding {
         SharedEncoding::Json => frame(kind.as_str(), &object),
-        SharedEncoding::PodIdentity => frame(kind.as_str(), &pod_identity::of(&object)),
+        SharedEncoding::PodIdentity => frame(kind.as_str(), &pod_identity::project(&object)),
         SharedEncoding::NodePeer => frame(kind.as_str(), &node_peer::encode_view(&object)),
         SharedEncoding::Protobuf => encoder::protobuf_frame(kind.as_str(), &object),
     }

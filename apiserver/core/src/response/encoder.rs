@@ -301,7 +301,7 @@ impl ResponseEncoder {
     fn encode_item(&self, stored: &Bytes) -> Bytes {
         match self.form {
             OutputForm::Partial => to_partial_metadata(stored, self.meta_version).into(),
-            OutputForm::PodIdentity => pod_identity::of(stored).into(),
+            OutputForm::PodIdentity => pod_identity::project(stored).into(),
             OutputForm::NodePeer => node_peer::encode_view(stored),
             _ => self.to_served_version(stored),
         }

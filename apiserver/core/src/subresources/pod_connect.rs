@@ -136,7 +136,7 @@ fn check_other_user(
         return Ok(());
     }
 
-    let exec = AuthzAttributes::of(&call.request.info, "");
+    let exec = AuthzAttributes::from_request(&call.request.info, "");
     authz::check(
         &call.state,
         call.user,

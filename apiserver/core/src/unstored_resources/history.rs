@@ -163,7 +163,7 @@ fn field_values(
 /// Whether the caller may list a kind of the core group.
 fn may_list(call: &RequestContext<'_>, kind: &Kind, namespace: &str) -> bool {
     let method = call.request.info.method_verb();
-    let request = AuthzAttributes::of(&call.request.info, &method);
+    let request = AuthzAttributes::from_request(&call.request.info, &method);
     let attributes = AuthzAttributes {
         group: CORE_GROUP,
         resource: kind.names.plural,

@@ -39,7 +39,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
 pub(crate) fn authorize(call: &RequestContext<'_>) -> Result<(), ApiError> {
     let attributes = AuthzAttributes {
         verb: "create",
-        ..AuthzAttributes::of(&call.request.info, "")
+        ..AuthzAttributes::from_request(&call.request.info, "")
     };
     authz::check(&call.state, call.user, &attributes)
 }

@@ -219,7 +219,7 @@ impl<'a> Cluster<'a> {
         authz::check(
             &self.real,
             self.caller.user(),
-            &AuthzAttributes::of(&info, &info.method_verb()),
+            &AuthzAttributes::from_request(&info, &info.method_verb()),
         )
         .map_err(|response| {
             ClientError::from_response(response.status, &response.body.to_bytes())

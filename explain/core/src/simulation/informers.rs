@@ -96,8 +96,8 @@ impl Informers {
         {
             informers.start(watched.kind());
         }
-        informers.start(CachedKind::of::<CSINode>());
-        informers.start(CachedKind::of::<CSIStorageCapacity>());
+        informers.start(CachedKind::decoded::<CSINode>());
+        informers.start(CachedKind::decoded::<CSIStorageCapacity>());
         informers
     }
 

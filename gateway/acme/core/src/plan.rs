@@ -208,7 +208,7 @@ impl<'a> Planner<'a> {
     /// Starts an attempt for a request if it needs one, and returns the state of its certificate.
     fn plan_certificate(&mut self, record: Record, request: Request) -> (Reason, String) {
         let secret = self.snapshot.tls_secrets.get(&request.secret);
-        let certificate = match Contents::of(secret, &request) {
+        let certificate = match Contents::from_secret(secret, &request) {
             Contents::Foreign => return (Reason::SecretNotOwned, Failure::not_owned().message),
             Contents::Missing => return self.plan_order(&record, request),
             Contents::Certificate(certificate) => certificate,

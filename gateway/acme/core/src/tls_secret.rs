@@ -133,7 +133,7 @@ pub fn write(
 
 impl Contents {
     /// Compares a Secret, if it exists, with its request.
-    pub fn of(secret: Option<&Secret>, request: &Request) -> Self {
+    pub fn from_secret(secret: Option<&Secret>, request: &Request) -> Self {
         let Some(secret) = secret else {
             return Self::Missing;
         };

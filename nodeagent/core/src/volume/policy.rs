@@ -73,7 +73,7 @@ impl DriverPolicy {
     };
 
     /// Returns the policy of a CSI driver. A driver without a CSIDriver object gets the defaults.
-    pub fn of(driver: Option<&CSIDriver>) -> Self {
+    pub fn from_driver(driver: Option<&CSIDriver>) -> Self {
         let spec = driver.map(|driver| driver.spec.clone()).unwrap_or_default();
         let modes = spec.volume_lifecycle_modes.unwrap_or_default();
         Self {
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     fn policy(spec: Value) -> DriverPolicy {
-        DriverPolicy::of(Some(
+        DriverPolicy::from_driver(Some(
             &from_value(json!({"metadata": {}, "spec": spec})).unwrap(),
         ))
     }
@@ -181,7 +181,10 @@ mod tests {
             ..VolumeSpec::default()
         };
         let ephemeral = policy(json!({"volumeLifecycleModes": ["Ephemeral"]}));
-        assert!(DriverPolicy::of(None).check(&inline).is_err() && DriverPolicy::of(None).attach);
+        assert!(
+            DriverPolicy::from_driver(None).check(&inline).is_err()
+                && DriverPolicy::from_driver(None).attach
+        );
         assert!(DriverPolicy::BUILT_IN.check(&inline).is_err());
         assert!(
             ephemeral.check(&inline).is_ok() && ephemeral.check(&VolumeSpec::default()).is_err()

@@ -80,7 +80,7 @@ const RULES: [DeviceRule; 11] = [
 ];
 
 impl DeviceRule {
-    fn of(device: &Device) -> io::Result<Self> {
+    fn from_device(device: &Device) -> io::Result<Self> {
         let path = device.host_path.display();
         let file = device
             .host_path
@@ -121,7 +121,7 @@ impl CgroupManager {
 
         let mut rules = RULES.to_vec();
         for device in devices {
-            rules.push(DeviceRule::of(device).map_err(CgroupError::Devices)?);
+            rules.push(DeviceRule::from_device(device).map_err(CgroupError::Devices)?);
         }
 
         let outcome = match self.version {
@@ -425,7 +425,8 @@ mod tests {
                 container_path: "/d".into(),
                 permissions: "r".into(),
             };
-            DeviceRule::of(&device).map_or_else(|error| error.to_string(), |rule| rule.to_string())
+            DeviceRule::from_device(&device)
+                .map_or_else(|error| error.to_string(), |rule| rule.to_string())
         };
         assert_eq!(
             [rule("/dev/zero"), rule("/dev")],

@@ -18,7 +18,7 @@ struct Definition {
     plural: &'static str,
     /// Text for `kubectl explain`.
     description: &'static str,
-    /// Result of [`spec_schema::of`].
+    /// Result of [`spec_schema::generate`].
     spec: Value,
     /// Description of the status. Its fields have no schema, because only Orlop writes them.
     status: &'static str,
@@ -41,7 +41,7 @@ fn app() -> Definition {
         description: "App is an application whose objects are rolled out, and back, as a whole. \
             `orlop deploy` writes it. Its author needs the permissions for all objects that they \
             add, change or remove.",
-        spec: spec_schema::of::<AppSpec>(),
+        spec: spec_schema::generate::<AppSpec>(),
         status: "Kept revisions with their phases, and the state of each workload. Only the App \
             controller writes it.",
         columns: vec![
@@ -64,7 +64,7 @@ fn image() -> Definition {
         description: "Image is a repository of the cluster's registry. Pods of its namespace name \
             it as cluster.local/NAMESPACE/REPOSITORY. The verb get allows pulling, update allows \
             pushing and tagging.",
-        spec: spec_schema::of::<ImageSpec>(),
+        spec: spec_schema::generate::<ImageSpec>(),
         status: "Tags, manifests and blobs of the repository, and the nodes that hold them. Only \
             the registry writes it.",
         columns: vec![
@@ -84,7 +84,7 @@ fn build() -> Definition {
         plural: BUILDS,
         description: "Build is the record of one run of `orlop build`. Creating one starts \
             nothing; deleting one cancels its build.",
-        spec: spec_schema::of::<BuildSpec>(),
+        spec: spec_schema::generate::<BuildSpec>(),
         status: "Phase, node and times of the build, and its image or its failure. Only the \
             registry writes it.",
         columns: vec![

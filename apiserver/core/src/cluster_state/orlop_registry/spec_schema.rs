@@ -6,7 +6,7 @@ use schemars::{JsonSchema, Schema};
 use serde_json::Value;
 
 /// Returns the structural schema of a type. Its doc comments become the descriptions.
-pub(super) fn of<Spec: JsonSchema>() -> Value {
+pub(super) fn generate<Spec: JsonSchema>() -> Value {
     let mut settings =
         SchemaSettings::draft07().with_transform(RecursiveTransform(make_structural));
     settings.inline_subschemas = true;
@@ -83,6 +83,6 @@ mod tests {
             "required": ["title"],
             "properties": {"title": {"type": "string"}, "innerValue": inner},
         });
-        assert_eq!(of::<Outer>(), expected);
+        assert_eq!(generate::<Outer>(), expected);
     }
 }

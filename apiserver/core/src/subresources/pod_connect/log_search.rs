@@ -29,7 +29,7 @@ pub(super) fn plan(call: &RequestContext<'_>, json: &str) -> Result<LogSearchPla
     let any_log = AuthzAttributes {
         verb: "get",
         name: "",
-        ..AuthzAttributes::of(&call.request.info, "")
+        ..AuthzAttributes::from_request(&call.request.info, "")
     };
     if call.name() == ALL_PODS {
         authz::check(&call.state, call.user, &any_log)?;

@@ -28,7 +28,7 @@ pub struct CachedKind {
 
 impl CachedKind {
     /// Returns the kind `K`, with an informer of decoded objects.
-    pub fn of<K: TypedObject>() -> Self {
+    pub fn decoded<K: TypedObject>() -> Self {
         Self {
             id: TypeId::of::<K>(),
             resource: RestMapping::of::<K>,

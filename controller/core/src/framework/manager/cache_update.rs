@@ -30,7 +30,7 @@ pub struct CacheUpdate<'m> {
 impl CacheUpdate<'_> {
     /// Applies a change that an informer reports.
     pub fn apply<K: TypedObject>(&mut self, change: CacheChange<K>) {
-        self.apply_any(&CachedKind::of::<K>(), change.into_any());
+        self.apply_any(&CachedKind::decoded::<K>(), change.into_any());
     }
 
     /// Applies a change that an informer of [`CachedKind::object_type`] reports.

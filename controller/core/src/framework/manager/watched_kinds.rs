@@ -265,7 +265,7 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
             Box::new(move |change| keys(&controller, &change.typed()))
         });
         self.kinds
-            .add_watch(CachedKind::of::<K>(), self.index, keys);
+            .add_watch(CachedKind::decoded::<K>(), self.index, keys);
     }
 
     fn restrict_last_watch<K: TypedObject>(&mut self, restriction: Restriction<K>) {

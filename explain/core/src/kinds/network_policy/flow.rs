@@ -447,7 +447,7 @@ fn policy_input(
 }
 
 fn identity(pod: &Pod) -> Option<PodIdentity> {
-    let json = apiserver_core::pod_identity::of(&pod.to_json().ok()?);
+    let json = apiserver_core::pod_identity::project(&pod.to_json().ok()?);
     // Error ignored: the caller reports the pod as undecodable.
     PodIdentity::from_json(std::str::from_utf8(&json).ok()?).ok()
 }

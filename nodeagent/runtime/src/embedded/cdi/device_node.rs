@@ -43,7 +43,7 @@ pub(super) struct NodeUser {
 impl NodeUser {
     /// Returns the user of a process. Names count as root: only the container's files can resolve
     /// them.
-    pub(super) fn of(process: &ProcessSpec, user_namespace: Option<IdMapping>) -> Self {
+    pub(super) fn from_process(process: &ProcessSpec, user_namespace: Option<IdMapping>) -> Self {
         let (user, group) = process
             .image_user
             .split_once(':')

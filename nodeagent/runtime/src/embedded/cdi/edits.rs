@@ -116,7 +116,7 @@ impl ContainerEdits {
         process: &ProcessSpec,
         user_namespace: Option<IdMapping>,
     ) -> Result<(), CdiError> {
-        let user = NodeUser::of(process, user_namespace);
+        let user = NodeUser::from_process(process, user_namespace);
         for (index, node) in self.device_nodes.iter().enumerate() {
             let device = node
                 .provide(

@@ -230,7 +230,7 @@ impl<'a> Listener<'a> {
     }
 
     fn transport(&self) -> Option<Transport> {
-        self.protocol.as_ref().map(Transport::of)
+        self.protocol.as_ref().map(Transport::from_protocol)
     }
 
     fn conflict_with(&self, other: &Listener<'_>) -> Option<Problem> {

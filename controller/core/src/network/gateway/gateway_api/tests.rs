@@ -152,7 +152,7 @@ fn nothing_is_withdrawn_while_a_kind_is_being_listed() {
     put(&mut cluster, "httproutes", "default/shop", route());
     let before = served(&mut cluster);
     let _ = cluster.manager.update(cluster.now, |cache| {
-        cache.reset(&CachedKind::of::<HttpRoute>(), true)
+        cache.reset(&CachedKind::decoded::<HttpRoute>(), true)
     });
     put_service(&mut cluster, "default", "other");
     assert_eq!(served(&mut cluster), before);

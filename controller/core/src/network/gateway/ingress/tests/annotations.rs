@@ -425,7 +425,7 @@ fn service_stays_protected_while_routes_are_being_listed() {
     );
     cluster.settle();
     let _ = cluster.manager.update(cluster.now, |cache| {
-        cache.reset(&CachedKind::of::<HttpRoute>(), true)
+        cache.reset(&CachedKind::decoded::<HttpRoute>(), true)
     });
     put_service(&mut cluster, "default", "other");
     let config = config(&mut cluster);
