@@ -69,6 +69,11 @@ fn supabase_key(role: &str, secret: &str) -> String {
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
+/// Returns the label of a route. Routes with the same label share a host.
+pub(crate) fn label_of(route: &Route) -> String {
+    host_variable(&route.variable).unwrap_or_default().0
+}
+
 /// Returns the route that a key of an environment declares, without its host. A variable that is set declares none.
 fn declared(
     project: &Project,
@@ -135,22 +140,28 @@ impl Generator<'_> {
                     .find(&["services", &route.service, "environment", &route.variable]);
             (route.port.is_none(), node.map(|node| node.location.line))
         });
-        let label_of = |route: &Route| host_variable(&route.variable).unwrap_or_default().0;
         let mut taken = BTreeSet::new();
         routes.retain(|route| taken.insert((label_of(route), route.path.clone())));
 
+        // Any route of a label can choose its host. Routes with the path `/` choose first.
+        let mut by_priority: Vec<&Route> = routes.iter().collect();
+        by_priority.sort_by_key(|route| route.path != "/");
         let mut hosts = BTreeMap::<String, String>::new();
-        for route in &routes {
-            let label = label_of(route);
+        for route in by_priority {
             let chosen = self
                 .chosen_hosts(project, route)
                 .into_iter()
                 .find(|host| hosts.values().all(|it| it != host));
-            let host = chosen.unwrap_or_else(|| self.default_host(&label));
-            hosts.entry(label).or_insert(host);
+            if let Some(host) = chosen {
+                hosts.entry(label_of(route)).or_insert(host);
+            }
         }
         for route in &mut routes {
-            route.host = hosts.get(&label_of(route)).cloned().unwrap_or_default();
+            let label = label_of(route);
+            route.host = hosts
+                .get(&label)
+                .cloned()
+                .unwrap_or_else(|| self.default_host(&label));
         }
         routes
     }
@@ -158,17 +169,22 @@ impl Generator<'_> {
     /// Gives a project its routes. A variable that has a path as its value gets the host before it.
     pub fn add_routes(&self, project: &mut Project, routes: Vec<Route>) {
         project.routes = routes;
-        for route in project.routes.clone() {
-            let start = self.value(&route.variable, project).unwrap_or_default();
-            let Some(service) = project.services.get_mut(&route.service) else {
+
+        // A service that repeats the variable of another service has no route, but needs the same value.
+        let mut services = project.services.clone();
+        for (key, value) in services.values_mut().flat_map(|it| &mut it.environment) {
+            let (Some((label, _)), Some(value)) = (host_variable(key), value) else {
                 continue;
             };
-            if let Some(Some(value)) = service.environment.get_mut(&route.variable)
-                && value.starts_with('/')
-            {
+            let is_routed = project
+                .routes
+                .iter()
+                .any(|route| route.path == *value && label_of(route) == label);
+            if is_routed && let Some(start) = self.value(key, project) {
                 *value = start + value.trim_end_matches('/');
             }
         }
+        project.services = services;
     }
 
     /// Returns the hosts that the user has given to the service of a route, and then those that name no service.

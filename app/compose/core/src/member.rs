@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::load_balancer::is_gateway;
 use api_typed::object::Object as _;
-use compose_model::Service;
+use compose_model::{Route, Service};
 
 use crate::context::{Context, Key};
 use crate::extension::{self, EXTENSION, Schedule};
@@ -76,18 +76,14 @@ pub(crate) fn members<'a>(
         member.hosts.sort();
         member.hosts.dedup();
         // Services can share a host whose routes have different paths.
-        let has_route = |host: &String| {
-            project
-                .routes
-                .iter()
-                .any(|it| it.host == *host && it.service == *name)
-        };
-        for host in member.hosts.iter().filter(|host| !has_route(host)) {
-            if let Some(other) = owners.insert(host.clone(), name) {
-                cx.refuse(
-                    &key.at("host"),
-                    format!("{other} has the host {host} too; remove one of them"),
-                );
+        for host in &member.hosts {
+            for path in paths(&project.routes, name, host) {
+                if let Some(other) = owners.insert((host.clone(), path), name) {
+                    cx.refuse(
+                        &key.at("host"),
+                        format!("{other} has the host {host} too; remove one of them"),
+                    );
+                }
             }
         }
         if member.hosts.is_empty() {
@@ -114,11 +110,25 @@ pub(crate) fn members<'a>(
     members
 }
 
-/// Applies `--host`.
+/// Returns the path prefixes that a service serves at one of its hosts.
+fn paths<'a>(routes: &'a [Route], service: &str, host: &str) -> BTreeSet<&'a str> {
+    let mut paths: BTreeSet<&str> = routes
+        .iter()
+        .filter(|route| route.service == service && route.host == host)
+        .map(|route| route.path.as_str())
+        .collect();
+    if paths.is_empty() {
+        paths.insert("/");
+    }
+    paths
+}
+
+/// Applies `--host`. A host without a service prefers a route with the path `/`.
 fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>) {
     let routes = &cx.project.routes;
     let default = routes
-        .first()
+        .iter()
+        .min_by_key(|route| route.path != "/")
         .map(|route| route.service.clone())
         .or_else(|| default_service(members));
     let names = members.keys().copied().collect::<Vec<_>>().join(", ");
@@ -127,7 +137,8 @@ fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>)
         let host = &option.host;
         let routed = routes
             .iter()
-            .find(|route| route.host == *host)
+            .filter(|route| route.host == *host)
+            .min_by_key(|route| route.path != "/")
             .map(|route| route.service.as_str());
         let name = option.service.as_deref().or(routed).or(default.as_deref());
         let Some(member) = name.and_then(|name| members.get_mut(name)) else {

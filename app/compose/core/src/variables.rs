@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::json::fields::text;
 use api::names::config_map_key;
 use api_typed::app::{self, App, AppSpec, ObjectId, SpecError, VARIABLES_PREFIX};
-use compose_model::{Diagnostic, Entry, Environment, Project, Usage, render};
+use compose_model::{Diagnostic, Entry, Environment, Project, Route, Usage, render};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::generated::{JWT_SECRET, host_variable};
+use crate::generated::{JWT_SECRET, host_variable, label_of};
 use crate::lifecycle::RESTARTS_AFTER;
 use crate::names::{object_name, service_label};
 use crate::secret::HashedSecret;
@@ -155,6 +155,32 @@ fn restart_dependents(spec: &mut AppSpec, before: &AppSpec, now: &str) -> Result
     Ok(())
 }
 
+/// Returns the variables that can set the path of a route, such as `PREFIX` in `SERVICE_URL_WEB_81=${PREFIX}`.
+fn path_variables(usage: &Usage, routes: &[Route]) -> Vec<String> {
+    let used = usage.names();
+    let mut names = Vec::new();
+    for (service, environment) in &usage.services {
+        for (key, entry) in &environment.entries {
+            let Some((label, port)) = host_variable(key) else {
+                continue;
+            };
+            // The current value does not matter, because a change can turn it into a path.
+            let can_declare = port.is_some() || label == object_name(service) || used.contains(key);
+            if can_declare || routes.iter().any(|route| label_of(route) == label) {
+                names.extend(entry.names(key));
+            }
+        }
+    }
+    names
+}
+
+/// Returns whether a container is a `pre_start` hook that sets `key` itself. `prefix` precedes the index in its name.
+fn is_set_by_hook(environment: &Environment, container: &Value, prefix: &str, key: &str) -> bool {
+    let name = text(&container["name"]);
+    let mut hooks = environment.pre_start_keys.iter().enumerate();
+    hooks.any(|(index, keys)| keys.contains(key) && name == format!("{prefix}{index}"))
+}
+
 // === impl Variables ===
 
 impl Variables {
@@ -192,7 +218,8 @@ impl Variables {
         let unusual = entries
             .filter(|(key, _)| !config_map_key(key).is_empty())
             .flat_map(|(key, it)| it.names(key));
-        let elsewhere = Vec::from_iter(inputs.cloned().chain(unusual));
+        let paths = path_variables(&usage, &project.routes);
+        let elsewhere = Vec::from_iter(inputs.cloned().chain(unusual).chain(paths));
         usage.elsewhere.extend(elsewhere);
         Self {
             set: options.overrides.clone(),
@@ -310,10 +337,12 @@ impl Variables {
                 .iter_mut()
                 .filter(|it| it["name"] == own.as_str() || text(&it["name"]).starts_with(&hooks))
             {
-                // A value that differs from that of the service is the hook's own.
+                // A stored revision may lack `pre_start_keys`, so a value that differs from the service's also stays.
                 let mut data = environment_of(container, secrets)?;
                 for (key, value) in &updates {
-                    if data.get(key) == current.get(key) {
+                    if !is_set_by_hook(environment, container, &hooks, key)
+                        && data.get(key) == current.get(key)
+                    {
                         data.remove(key);
                         data.extend(value.clone().map(|value| (key.clone(), value.into_bytes())));
                     }

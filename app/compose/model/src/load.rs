@@ -124,6 +124,12 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
     let mut services = typed(&root, "services", |it: &mut Service| &mut it.source)?;
     for (name, service) in &mut services {
         service.name.clone_from(name);
+        if let Some(environment) = usage.services.get_mut(name) {
+            for hook in &service.pre_start {
+                let keys = hook.environment.keys().cloned().collect();
+                environment.pre_start_keys.push(keys);
+            }
+        }
         service
             .depends_on
             .retain(|name, _| !disabled_services.contains(name));

@@ -33,6 +33,9 @@ pub struct Environment {
     pub entries: BTreeMap<String, Entry>,
     /// Whether `env_file` has the project's `.env`, so that each variable without an entry is passed on.
     pub takes_all: bool,
+    /// Keys that each `pre_start` hook sets itself, and so does not inherit from the service.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pre_start_keys: Vec<BTreeSet<String>>,
 }
 
 /// Origin of one value of an environment.

@@ -47,9 +47,13 @@ fn files(project: &str, dotenv: Option<&str>) -> BTreeMap<PathBuf, String> {
 
 fn deploy(dotenv: Option<&str>, set: &str) -> (Variables, AppSpec, BTreeMap<String, Data>) {
     let project = compose_model::load(&loader(set), &files(PROJECT, dotenv)).unwrap();
-    let mut translation = translate(&project, &options(&[]), &Inputs::default()).unwrap();
+    deploy_project(&project, set)
+}
+
+fn deploy_project(project: &Project, set: &str) -> (Variables, AppSpec, BTreeMap<String, Data>) {
+    let mut translation = translate(project, &options(&[]), &Inputs::default()).unwrap();
     let variables = Variables::of(
-        &project,
+        project,
         &loader(set),
         &Variables::default(),
         &Selected::default(),
@@ -223,4 +227,116 @@ fn required_variable_can_default_to_a_generated_one_and_errors_have_no_values() 
             "{keys}: {message}"
         );
     }
+}
+
+const SHARED_HOST: &str = r#"
+services:
+  api: {image: api, restart: always, environment: ["SERVICE_URL_WEB_81=${PREFIX:-/api}"]}
+  web: {image: web, restart: always, environment: [SERVICE_URL_WEB]}
+  worker: {image: api, restart: always, environment: ["SERVICE_URL_WEB_81=/api"]}
+"#;
+
+fn with_routes(text: &str, options: &Options) -> Project {
+    let files = files(text, None);
+    let generator = Generator {
+        options,
+        key: b"k",
+        earlier: &BTreeMap::new(),
+        domain: "orlop-1.sslip.io",
+    };
+    let mut loader = loader("");
+    let names = compose_model::generated_variables(&loader, &files);
+    loader.fallbacks = generator.values(&names, &Project::default());
+    let mut project = compose_model::load(&loader, &files).unwrap();
+    let routes = generator.routes(&project, &loader.fallbacks);
+    generator.add_routes(&mut project, routes);
+    project
+}
+
+#[test]
+fn services_cannot_share_a_host_and_a_path() {
+    let text = r#"
+services:
+  api: {image: api, restart: always, x-orlop: {host: shop.org}, environment: [SERVICE_URL_API_81]}
+  web: {image: web, restart: always, x-orlop: {host: shop.org}, environment: [SERVICE_URL_WEB_82]}
+"#;
+    let options = options(&[]);
+    let project = with_routes(text, &options);
+    let refused = translate(&project, &options, &Inputs::default())
+        .err()
+        .unwrap();
+    assert!(
+        refused
+            .to_string()
+            .contains("api has the host shop.org too")
+    );
+}
+
+#[test]
+fn any_route_of_a_label_chooses_the_host() {
+    for flag in ["web=shop.org", "api=shop.org"] {
+        let project = with_routes(SHARED_HOST, &options(&[flag]));
+        let hosts = Vec::from_iter(project.routes.iter().map(|route| route.host.as_str()));
+        assert_eq!(hosts, ["shop.org", "shop.org"], "{flag}");
+    }
+}
+
+#[test]
+fn host_without_a_service_prefers_the_root_path() {
+    let options = options(&["shop.org", "www.shop.org"]);
+    let project = with_routes(SHARED_HOST, &options);
+    let spec = translate(&project, &options, &Inputs::default())
+        .unwrap()
+        .spec;
+    let ingress = spec
+        .entry(&ObjectId::new("networking.k8s.io", "Ingress", "web"))
+        .unwrap();
+    assert_eq!(ingress["spec"]["rules"][1]["host"], "www.shop.org");
+}
+
+#[test]
+fn repeated_path_is_expanded_in_each_service() {
+    let project = with_routes(SHARED_HOST, &options(&["shop.org"]));
+    for service in ["api", "worker"] {
+        let value = &project.services[service].environment["SERVICE_URL_WEB_81"];
+        assert_eq!(value.as_deref(), Some("https://shop.org/api"), "{service}");
+    }
+}
+
+#[test]
+fn variable_in_a_path_needs_a_deployment() {
+    let project = with_routes(SHARED_HOST, &options(&[]));
+    let (variables, spec, secrets) = deploy_project(&project, "");
+    let app = App::new("shop", spec.clone());
+    let result = variables.revision(&app, &spec, &secrets, b"", &changes("PREFIX=/v2"), "now");
+    assert!(matches!(result, Err(VariableError::NeedsDeployment(_))));
+}
+
+#[test]
+fn hook_inherits_changes_but_keeps_its_own_values() {
+    let text = r#"
+services:
+  web:
+    image: web
+    restart: always
+    environment: [MODE]
+    pre_start: [{command: [migrate]}, {command: [seed], environment: {MODE: a}}]
+"#;
+    let deploy = |set: &str| {
+        let project = compose_model::load(&loader(set), &files(text, None)).unwrap();
+        deploy_project(&project, set)
+    };
+    let (variables, spec, secrets) = deploy("MODE=a");
+    let app = App::new("shop", spec.clone());
+    let (changed, _) = variables
+        .revision(&app, &spec, &secrets, b"", &changes("MODE=b"), "now")
+        .unwrap();
+    assert_eq!(changed, deploy("MODE=b").1);
+}
+
+#[test]
+fn stored_environment_without_hook_keys_round_trips() {
+    let stored = json!({"entries": {"MODE": "variable"}, "takesAll": false});
+    let environment: Environment = serde_json::from_value(stored.clone()).unwrap();
+    assert_eq!(json!(environment), stored);
 }
