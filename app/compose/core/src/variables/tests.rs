@@ -157,7 +157,7 @@ services:
     assert_eq!(value("web", "KEY").len(), 64);
     assert_eq!(value("web", "SERVICE_URL_PREFIX"), "/x");
     assert_eq!(
-        generator.values(&names, &project)["SERVICE_URL_WEB"],
+        generator.values(&names, &project)["SERVICE_URL_WEB_3000"],
         "https://shop.org"
     );
     assert_eq!(
