@@ -151,7 +151,7 @@ impl BackupCommands {
         let output = output.context("cannot start `orlop backup`")?;
 
         let messages = String::from_utf8_lossy(&output.stderr).into_owned();
-        // Nobody else reads the log of the process.
+        // Its stderr is a pipe, so the warnings of the command reach the journal only from here.
         for line in messages.lines() {
             if let Some((_time, warning)) = line.split_once(" WARN ") {
                 tracing::warn!("`orlop backup` logged: {warning}");
