@@ -7,7 +7,7 @@ use api::component::shared_claims::writable_mounts;
 use api::json::fields::{items, text};
 use serde_json::{Value, json};
 
-use super::{AppSpec, ObjectId, WorkloadKind};
+use super::{AppSpec, ObjectId, WorkloadKind, pod_template};
 
 /// Paths of a node that have no data of a workload.
 const SYSTEM_PATHS: [&str; 8] = [
@@ -79,7 +79,7 @@ impl Location {
 /// container. The claim of the first replica of a StatefulSet stands for those of all.
 pub fn written_mounts(object: &Value) -> BTreeMap<&str, (Location, &str)> {
     let spec = &object["spec"];
-    let pod = spec.pointer("/template/spec").unwrap_or(spec);
+    let pod = &pod_template(object).unwrap_or(object)["spec"];
     let location = |name: &Value| {
         if items(&spec["volumeClaimTemplates"])
             .iter()

@@ -4,7 +4,7 @@ use api::component::json::controller_of;
 use api::json::fields::{items, object_in, text};
 use api::quantity::Quantity;
 use derive_more::Display;
-use k8s_openapi::Resource as _;
+use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use serde::{Deserialize, Serialize};
@@ -74,6 +74,11 @@ impl ObjectId {
     /// Returns whether the object has this group and kind.
     pub fn is(&self, group: &str, kind: &str) -> bool {
         self.group == group && self.kind == kind
+    }
+
+    /// Returns whether the object has the group and the kind of a type.
+    pub fn is_a<K: Resource>(&self) -> bool {
+        self.is(K::GROUP, K::KIND)
     }
 
     /// Returns whether it is a PersistentVolumeClaim, which an App never owns, prunes or shrinks.

@@ -1,17 +1,14 @@
 //! Validation of the objects of an App, and the order in which its workloads start.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 
 use api::json::fields::{items, text};
-use k8s_openapi::Resource as _;
-use k8s_openapi::api::core::v1::Service;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::objects::{ObjectId, WorkloadKind};
-use super::running::refers_to;
 use super::{
-    AppSpec, DATA_FROM, DEPENDS_ON, Location, ROUTE_KINDS, SERVICE_LABEL, WAIT_FOR, as_job,
-    written_locations,
+    AppObjects, AppSpec, DATA_FROM, DEPENDS_ON, PodOwner, SERVICE_LABEL, WAIT_FOR, as_job,
 };
 
 /// Maximum length of the name of a Job. With its suffix, it must be a label value.
@@ -38,24 +35,18 @@ pub struct Dependency {
     pub condition: StartCondition,
 }
 
-/// Entry of `spec.objects` that is a workload.
+/// Entry that a rollout starts in order and waits for. It dereferences to its [`PodOwner`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Workload<'a> {
-    /// The entry.
-    pub entry: &'a Value,
-    /// Its identity.
-    pub id: ObjectId,
-    /// Its kind.
+    /// Typed content of the entry.
+    pub owner: PodOwner<'a>,
+    /// Kind of the entry.
     pub kind: WorkloadKind,
-    /// Name by which [`DEPENDS_ON`] refers to it.
-    pub service: &'a str,
     /// Workloads that it is applied after.
     pub dependencies: Vec<Dependency>,
     /// Positions of the workloads that it may connect to: its dependencies and theirs. If it declares none, and is no
     /// database itself, all databases.
     pub uses: BTreeSet<usize>,
-    /// Files that it writes, and that outlive its pods.
-    pub locations: BTreeSet<Location>,
     /// Whether a route of the App sends requests to it.
     pub has_route: bool,
 }
@@ -66,6 +57,9 @@ pub enum SpecError {
     /// The entry with this index has no identity.
     #[error("object {0} needs apiVersion, kind and metadata.name")]
     Incomplete(usize),
+    /// A field of an entry has the wrong type.
+    #[error("cannot read {0}: {1}; correct the field")]
+    Unreadable(ObjectId, String),
     /// Two entries have the same identity.
     #[error("{0} occurs twice; remove or rename one")]
     Duplicate(ObjectId),
@@ -101,6 +95,14 @@ pub enum SpecError {
 
 // === impl Workload ===
 
+impl<'a> Deref for Workload<'a> {
+    type Target = PodOwner<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.owner
+    }
+}
+
 impl Workload<'_> {
     /// Returns whether it is a Job that a revision does not wait for, once it has started.
     pub fn may_run_forever(&self) -> bool {
@@ -111,14 +113,6 @@ impl Workload<'_> {
     /// Returns whether it keeps data for other workloads: it writes files, keeps running, and has no route.
     pub fn is_database(&self) -> bool {
         !self.locations.is_empty() && !self.has_route && self.kind != WorkloadKind::Job
-    }
-
-    /// Returns the images of its containers.
-    pub fn images(&self) -> BTreeSet<&str> {
-        self.containers()
-            .iter()
-            .map(|container| text(&container["image"]))
-            .collect()
     }
 
     /// Returns the containers of its template, without init containers.
@@ -182,9 +176,46 @@ impl AppSpec {
     /// Returns the workloads, each after those that it depends on.
     ///
     /// # Errors
-    /// If a dependency is invalid, unknown, or part of a cycle.
+    /// If an entry is unreadable, or a dependency is invalid, unknown, or part of a cycle.
     pub fn workloads(&self) -> Result<Vec<Workload<'_>>, SpecError> {
-        let mut workloads = self.unordered_workloads();
+        AppObjects::parse(self)?.start_order()
+    }
+
+    /// Returns the workloads without their dependencies.
+    pub fn unordered_workloads(&self) -> Vec<Workload<'_>> {
+        match AppObjects::parse(self) {
+            Ok(objects) => objects.workloads(),
+            Err(_) => Vec::new(),
+        }
+    }
+}
+
+// === impl AppObjects ===
+
+impl<'a> AppObjects<'a> {
+    /// Returns the workloads in the order of their entries, without their dependencies.
+    pub fn workloads(&self) -> Vec<Workload<'a>> {
+        let mut workloads = Vec::new();
+        for owner in self.pod_owners() {
+            if let Some(kind) = owner.id.workload_kind() {
+                workloads.push(Workload {
+                    owner: owner.clone(),
+                    kind,
+                    dependencies: Vec::new(),
+                    uses: BTreeSet::new(),
+                    has_route: self.has_route(owner),
+                });
+            }
+        }
+        workloads
+    }
+
+    /// Returns the workloads, each after its dependencies.
+    ///
+    /// # Errors
+    /// If a dependency is invalid, unknown, or part of a cycle.
+    pub fn start_order(&self) -> Result<Vec<Workload<'a>>, SpecError> {
+        let mut workloads = self.workloads();
         let mut by_service = BTreeMap::<&str, Vec<(usize, WorkloadKind)>>::new();
         for (position, workload) in workloads.iter().enumerate() {
             by_service
@@ -193,7 +224,11 @@ impl AppSpec {
                 .push((position, workload.kind));
         }
         for workload in &mut workloads {
-            let items = text(&workload.entry["metadata"]["annotations"][DEPENDS_ON]).split(',');
+            let items = workload
+                .owner
+                .annotation(DEPENDS_ON)
+                .unwrap_or_default()
+                .split(',');
             let items: BTreeSet<&str> = items
                 .map(str::trim)
                 .filter(|item| !item.is_empty())
@@ -229,38 +264,6 @@ impl AppSpec {
         let mut sorted = sort(&workloads)?;
         add_uses(&mut sorted);
         Ok(sorted)
-    }
-
-    /// Returns the workloads without their dependencies.
-    pub fn unordered_workloads(&self) -> Vec<Workload<'_>> {
-        let selectors = self.backend_selectors();
-        let mut workloads: Vec<Workload<'_>> = self.objects.iter().filter_map(workload).collect();
-        for workload in &mut workloads {
-            let labels = &workload.entry["spec"]["template"]["metadata"]["labels"];
-            workload.has_route = selectors
-                .iter()
-                .any(|selector| selector.iter().all(|(key, value)| labels[key] == *value));
-        }
-        workloads
-    }
-
-    /// Returns the selectors of the Services to which routes send requests.
-    fn backend_selectors(&self) -> Vec<&Map<String, Value>> {
-        let is_route = |entry: &&Value| ROUTE_KINDS.contains(&text(&entry["kind"]));
-        let routes: Vec<&Value> = self.objects.iter().filter(is_route).collect();
-
-        let services = self
-            .objects
-            .iter()
-            .filter(|entry| entry["kind"] == Service::KIND);
-        let backends = services.filter(|it| {
-            routes
-                .iter()
-                .any(|route| refers_to(&route["spec"], text(&it["metadata"]["name"])))
-        });
-        backends
-            .filter_map(|service| service["spec"]["selector"].as_object())
-            .collect()
     }
 }
 
@@ -323,20 +326,6 @@ fn parse_dependency(item: &str) -> Option<(&str, StartCondition)> {
             .into_iter()
             .find(|each| each.to_string() == condition)?,
     ))
-}
-
-fn workload(entry: &Value) -> Option<Workload<'_>> {
-    let id = ObjectId::of(entry);
-    Some(Workload {
-        entry,
-        kind: id.workload_kind()?,
-        id,
-        service: Workload::service_of(entry).unwrap_or_default(),
-        dependencies: Vec::new(),
-        uses: BTreeSet::new(),
-        locations: written_locations(entry),
-        has_route: false,
-    })
 }
 
 /// Sorts by a depth-first search, without recursion. The positions of the input refer to the input.

@@ -368,7 +368,7 @@ pub(super) fn written(cache: &Cache, app: &App, status: &AppStatus) -> BTreeSet<
         .unordered_workloads()
         .into_iter()
         .filter(is_reached)
-        .flat_map(|it| it.locations)
+        .flat_map(|workload| workload.owner.locations)
         .collect()
 }
 
