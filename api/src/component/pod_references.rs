@@ -15,27 +15,38 @@ pub struct PodReference<'a> {
     pub resource: &'static str,
     /// Name of the object. Empty if the pod selects it by other means.
     pub name: Cow<'a, str>,
+    /// Whether containers see the content of the object, as variables or as files. They do not see
+    /// a pull secret, for example.
+    pub is_content: bool,
+    /// Whether the pod also starts without the object or the key.
+    pub is_optional: bool,
+    /// Key that a single variable is read from.
+    pub key: Option<&'a str>,
 }
 
-/// References in volumes: source, fields that lead to the name, and resource.
+/// Volumes with the content of an object: source, field with the name, and resource.
+const CONTENT_VOLUMES: &[(&str, &str, &str)] = &[
+    ("configMap", "name", "configmaps"),
+    (
+        "persistentVolumeClaim",
+        "claimName",
+        "persistentvolumeclaims",
+    ),
+    ("secret", "secretName", "secrets"),
+];
+
+/// Other references in volumes: source, fields that lead to the name, and resource.
 const VOLUME_REFERENCES: &[(&str, &[&str], &str)] = &[
     ("azureFile", &["secretName"], "secrets"),
     ("cephfs", &["secretRef", "name"], "secrets"),
     ("cinder", &["secretRef", "name"], "secrets"),
-    ("configMap", &["name"], "configmaps"),
     ("csi", &["driver"], "csidrivers"),
     ("csi", &["nodePublishSecretRef", "name"], "secrets"),
     ("flexVolume", &["secretRef", "name"], "secrets"),
     ("glusterfs", &["endpoints"], "endpoints"),
     ("iscsi", &["secretRef", "name"], "secrets"),
-    (
-        "persistentVolumeClaim",
-        &["claimName"],
-        "persistentvolumeclaims",
-    ),
     ("rbd", &["secretRef", "name"], "secrets"),
     ("scaleIO", &["secretRef", "name"], "secrets"),
-    ("secret", &["secretName"], "secrets"),
     ("storageos", &["secretRef", "name"], "secrets"),
 ];
 
@@ -55,6 +66,31 @@ const ENV_REFERENCES: &[(&str, &str)] = &[
     ("secretKeyRef", "secrets"),
     ("secretRef", "secrets"),
 ];
+
+// === impl PodReference ===
+
+impl<'a> PodReference<'a> {
+    fn new(resource: &'static str, name: impl Into<Cow<'a, str>>) -> Self {
+        Self {
+            resource,
+            name: name.into(),
+            is_content: false,
+            is_optional: false,
+            key: None,
+        }
+    }
+
+    /// Reads a source of variables or files, which has the name in `name_field`.
+    fn content(resource: &'static str, source: &'a Value, name_field: &str) -> Self {
+        Self {
+            resource,
+            name: text(&source[name_field]).into(),
+            is_content: true,
+            is_optional: source["optional"] == true,
+            key: source["key"].as_str(),
+        }
+    }
+}
 
 /// Whether this is a mirror pod, which represents a static pod of its node.
 pub fn is_mirror(pod: &Value) -> bool {
@@ -80,16 +116,16 @@ pub fn references(pod: &Value) -> Vec<PodReference<'_>> {
                 .map(|variable| &variable["valueFrom"]);
             for source in variables.chain(items(&container["envFrom"])) {
                 for (field, resource) in ENV_REFERENCES {
-                    add(&mut found, resource, &source[*field]["name"]);
+                    add_content(&mut found, resource, &source[*field], "name");
                 }
             }
         }
     }
     for claim in items(&spec["resourceClaims"]) {
-        found.push(PodReference {
-            resource: "resourceclaims",
-            name: resource_claim(pod, claim).into(),
-        });
+        found.push(PodReference::new(
+            "resourceclaims",
+            resource_claim(pod, claim),
+        ));
     }
     add(
         &mut found,
@@ -102,24 +138,35 @@ pub fn references(pod: &Value) -> Vec<PodReference<'_>> {
     // Error ignored: with an invalid annotation, the node reads no definition.
     let networks = cni_core::selections(text(&pod["metadata"]["annotations"][cni_core::NETWORKS]))
         .unwrap_or_default();
-    found.extend(networks.into_iter().map(|network| PodReference {
-        resource: cni_core::RESOURCE,
-        name: network.name.into(),
-    }));
+    for network in networks {
+        found.push(PodReference::new(cni_core::RESOURCE, network.name));
+    }
     found
 }
 
 /// Adds a reference, unless the name is missing.
 fn add<'a>(found: &mut Vec<PodReference<'a>>, resource: &'static str, name: &'a Value) {
     if let Some(name) = name.as_str().filter(|name| !name.is_empty()) {
-        found.push(PodReference {
-            resource,
-            name: name.into(),
-        });
+        found.push(PodReference::new(resource, name));
+    }
+}
+
+/// Adds a reference to content, unless the name is missing.
+fn add_content<'a>(
+    found: &mut Vec<PodReference<'a>>,
+    resource: &'static str,
+    source: &'a Value,
+    name_field: &str,
+) {
+    if !text(&source[name_field]).is_empty() {
+        found.push(PodReference::content(resource, source, name_field));
     }
 }
 
 fn add_volume<'a>(found: &mut Vec<PodReference<'a>>, pod: &'a Value, volume: &'a Value) {
+    for (source, name_field, resource) in CONTENT_VOLUMES {
+        add_content(found, resource, &volume[*source], name_field);
+    }
     for (source, path, resource) in VOLUME_REFERENCES {
         add(
             found,
@@ -130,19 +177,12 @@ fn add_volume<'a>(found: &mut Vec<PodReference<'a>>, pod: &'a Value, volume: &'a
     }
     if volume["ephemeral"].is_object() {
         let name = ephemeral_claim_name(text(&pod["metadata"]["name"]), text(&volume["name"]));
-        found.push(PodReference {
-            resource: "persistentvolumeclaims",
-            name: name.into(),
-        });
+        found.push(PodReference::new("persistentvolumeclaims", name));
     }
     for source in items(&volume["projected"]["sources"]) {
         for (field, resource) in PROJECTED_REFERENCES {
             if source[*field].is_object() {
-                let name = source[*field]["name"].as_str().unwrap_or_default();
-                found.push(PodReference {
-                    resource,
-                    name: name.into(),
-                });
+                found.push(PodReference::content(resource, &source[*field], "name"));
             }
         }
     }

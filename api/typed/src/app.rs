@@ -36,7 +36,9 @@ pub use self::one_shots::{JobInputs, as_job, has_completed};
 pub use self::provenance::{CHANGED_BY, Commit, PROVENANCE, Provenance};
 pub use self::running::{KeptService, LostRevision, refers_to};
 pub use self::start_order::{Dependency, SpecError, StartCondition, Workload, format_dependencies};
-pub use self::template::{pod_inputs, pod_template, pod_template_mut, template_pointer};
+pub use self::template::{
+    pod_configuration, pod_inputs, pod_template, pod_template_mut, template_pointer,
+};
 pub use self::urls::{Url, urls};
 pub use self::view::{AppObjects, PodOwner, decode_entry};
 use crate::custom_resource::impl_custom_resources;

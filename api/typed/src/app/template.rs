@@ -4,8 +4,12 @@
 //! Code that reads the fields of an entry uses [`AppObjects`](super::AppObjects).
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
-use api::component::pod_references::references;
+use api::component::pod_references::{PodReference, references};
+use api::kind::Names;
+use api::kinds;
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 use super::ObjectId;
@@ -18,26 +22,40 @@ const INPUT_KINDS: [(&str, &str); 4] = [
     ("serviceaccounts", "ServiceAccount"),
 ];
 
+/// Built-in kinds that declare a pod template, each with the JSON pointer to the template.
+static TEMPLATE_POINTERS: LazyLock<Vec<(&Names, String)>> = LazyLock::new(|| {
+    let mut pointers = Vec::new();
+    for kind in kinds::ALL {
+        if !kind.pod_template.is_empty() {
+            pointers.push((&kind.names, format!("/{}", kind.pod_template.join("/"))));
+        }
+    }
+    pointers
+});
+
 /// Returns the JSON pointer to the pod template of an object. A Pod is its own template.
 ///
-/// A template is also recognized by its containers, because the items of a list have no kind, and
-/// because custom resources can have templates.
+/// A built-in kind decides by itself, so that a decoy in an unknown field cannot hide the real
+/// template. In a custom resource, and in an item of a list, which has no kind, a template is
+/// recognized by its containers.
 pub fn template_pointer(object: &Value) -> Option<&'static str> {
-    const OF_WORKLOAD: &str = "/spec/template";
-    const OF_CRON_JOB: &str = "/spec/jobTemplate/spec/template";
-    const OF_POD: &str = "";
+    const WHOLE_OBJECT: &str = "";
 
     let id = ObjectId::of(object);
-    if id.workload_kind().is_some() {
-        return Some(OF_WORKLOAD);
+    if id.is_a::<Pod>() {
+        return Some(WHOLE_OBJECT);
     }
-    if id.is_cron_job() {
-        return Some(OF_CRON_JOB);
+    for (names, pointer) in TEMPLATE_POINTERS.iter() {
+        if id.is(names.group, names.kind) {
+            return Some(pointer.as_str());
+        }
     }
 
     let has_containers = |template: &Value| template["spec"]["containers"].is_array();
-    [OF_WORKLOAD, OF_CRON_JOB, OF_POD]
-        .into_iter()
+    TEMPLATE_POINTERS
+        .iter()
+        .map(|(_, pointer)| pointer.as_str())
+        .chain([WHOLE_OBJECT])
         .find(|pointer| object.pointer(pointer).is_some_and(has_containers))
 }
 
@@ -54,13 +72,25 @@ pub fn pod_template_mut(object: &mut Value) -> Option<&mut Value> {
 
 /// Returns the ConfigMaps, Secrets, claims and ServiceAccounts that the pods of an object refer to.
 pub fn pod_inputs(object: &Value) -> BTreeSet<ObjectId> {
-    let mut inputs = BTreeSet::new();
-    for reference in pod_template(object).into_iter().flat_map(references) {
-        for (resource, kind) in INPUT_KINDS {
-            if reference.resource == resource && !reference.name.is_empty() {
-                inputs.insert(ObjectId::new("", kind, &reference.name));
-            }
-        }
+    let all = pod_template(object).into_iter().flat_map(references);
+    all.filter_map(input_id).collect()
+}
+
+/// Returns the ConfigMaps and Secrets that the containers of an object see as variables or files.
+pub fn pod_configuration(object: &Value) -> BTreeSet<ObjectId> {
+    let all = pod_template(object).into_iter().flat_map(references);
+    all.filter(|reference| reference.is_content)
+        .filter_map(input_id)
+        .filter(|id| !id.is_claim())
+        .collect()
+}
+
+fn input_id(reference: PodReference<'_>) -> Option<ObjectId> {
+    if reference.name.is_empty() {
+        return None;
     }
-    inputs
+    let (_, kind) = INPUT_KINDS
+        .into_iter()
+        .find(|(resource, _)| *resource == reference.resource)?;
+    Some(ObjectId::new("", kind, &reference.name))
 }

@@ -377,3 +377,89 @@ fn normalize(entry: &Value) -> Result<Value, SpecError> {
 fn from_value<T: DeserializeOwned>(value: &Value) -> serde_json::Result<T> {
     serde_json::from_str(&value.to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::app::{pod_configuration, template_pointer};
+
+    fn entry(api_version: &str, kind: &str, spec: Value) -> Value {
+        json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": "a"}, "spec": spec})
+    }
+
+    fn cron_job(template: Value) -> Value {
+        let spec = json!({"jobTemplate": {"spec": {"template": template}}});
+        entry("batch/v1", "CronJob", spec)
+    }
+
+    #[test]
+    fn reads_what_the_api_server_accepts() {
+        let container = json!({"image": "a:1", "env": null, "resources": {"limits": {"cpu": 1}}});
+        let entries = [cron_job(json!({
+            "metadata": {"labels": {"empty": null}, "creationTimestamp": null},
+            "spec": {"containers": [container], "unknown": 1},
+        }))];
+
+        let objects = AppObjects::parse_entries(&entries).unwrap();
+        let owner = objects.pod_owner("a").unwrap();
+        assert_eq!(owner.images(), BTreeSet::from(["a:1"]));
+        assert_eq!(owner.pod_label("empty"), Some(""));
+        assert!(objects.workloads().is_empty());
+    }
+
+    #[test]
+    fn unreadable_entry_is_an_error_that_names_the_field() {
+        let entries = [cron_job(json!({"spec": {"volumes": "data"}}))];
+
+        let error = AppObjects::parse_entries(&entries).unwrap_err().to_string();
+        assert!(error.starts_with("cannot read CronJob/a: "), "{error}");
+        assert!(error.contains("template.spec.volumes"), "{error}");
+    }
+
+    #[test]
+    fn only_services_in_the_fields_for_backends_are_backends() {
+        let backend = json!({"service": {"name": "web", "port": {"name": "db"}}});
+        let ingress = json!({"rules": [{"http": {"paths": [{"backend": backend}]}}]});
+        let backends = json!([{"name": "api", "kind": null}, {"name": "db", "kind": "Bucket"}]);
+        let route = json!({"parentRefs": [{"name": "db"}], "rules": [{"backendRefs": backends}]});
+        let entries = [
+            entry("networking.k8s.io/v1", "Ingress", ingress),
+            entry("gateway.networking.k8s.io/v1", "HTTPRoute", route),
+        ];
+
+        let objects = AppObjects::parse_entries(&entries).unwrap();
+        assert_eq!(Vec::from_iter(objects.route_backends()), ["api", "web"]);
+    }
+
+    #[test]
+    fn inputs_have_kinds_and_only_some_are_configuration() {
+        let entry = cron_job(json!({"spec": {
+            "imagePullSecrets": [{"name": "pull"}],
+            "containers": [{"name": "web", "envFrom": [{"secretRef": {"name": "env"}}]}],
+            "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}],
+        }}));
+        let names = |ids: BTreeSet<ObjectId>| Vec::from_iter(ids.iter().map(ObjectId::to_string));
+
+        assert_eq!(
+            names(pod_inputs(&entry)),
+            ["PersistentVolumeClaim/data", "Secret/env", "Secret/pull"]
+        );
+        assert_eq!(names(pod_configuration(&entry)), ["Secret/env"]);
+    }
+
+    #[test]
+    fn decoy_does_not_hide_the_template_of_a_built_in_kind() {
+        let spec = json!({"template": {"spec": {"containers": []}}});
+        let pointer =
+            |version: &str, kind: &str| template_pointer(&entry(version, kind, spec.clone()));
+
+        assert_eq!(pointer("v1", "Pod"), Some(""));
+        assert_eq!(
+            pointer("batch/v1", "CronJob"),
+            Some("/spec/jobTemplate/spec/template")
+        );
+        assert_eq!(pointer("example.org/v1", "Canary"), Some("/spec/template"));
+    }
+}
