@@ -14,7 +14,7 @@ use explain_types::{Finding, ObjectId, Verdict};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 
-pub(crate) use self::observe::mask;
+pub(crate) use self::observe::{mask, secret_names};
 pub use self::registry::{ExplainResult, Registry};
 use crate::destination::Destination;
 use crate::observation::{ObservationRequest, Observations};

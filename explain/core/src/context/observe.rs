@@ -5,11 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use api_typed::app::pod_inputs;
 use api_typed::object::Object;
 use api_typed::pod_failure::FailedPod;
 use explain_types::ObjectId;
 use gateway_core::error_counts::failures::{Series, service_name};
 use k8s_openapi::api::core::v1::{Pod, Secret};
+use serde_json::{Value, json};
 
 use super::Context;
 use crate::observation::{
@@ -281,7 +283,7 @@ impl<'a> Context<'a> {
     ///
     /// Secrets that the caller may not read are not masked: that would confirm a guess of their value.
     pub fn mask_secrets(&self, pod: &Pod, text: &str) -> String {
-        self.mask_values(pod.namespace(), &secret_names(pod), text)
+        self.mask_values(pod.namespace(), &secret_names(&json!(pod)), text)
     }
 
     /// Returns a Secret with its values, if it exists and the caller may read it. It names no missing permission.
@@ -293,7 +295,7 @@ impl<'a> Context<'a> {
     }
 
     /// Like [`Context::mask_secrets`], for the Secrets with these names.
-    pub fn mask_values(&self, namespace: &str, names: &BTreeSet<&str>, text: &str) -> String {
+    pub fn mask_values(&self, namespace: &str, names: &BTreeSet<String>, text: &str) -> String {
         let secrets = names
             .iter()
             .filter_map(|name| self.readable_secret(namespace, name));
@@ -377,40 +379,11 @@ fn pod_ref(pod: &Pod) -> Result<PodRef, Unavailable> {
     })
 }
 
-/// Returns the Secrets that the programs of a pod can read.
-fn secret_names(pod: &Pod) -> BTreeSet<&str> {
-    let mut names = BTreeSet::new();
-    let Some(spec) = &pod.spec else { return names };
-    for container in spec
-        .containers
-        .iter()
-        .chain(spec.init_containers.iter().flatten())
-    {
-        let keys = container
-            .env
-            .iter()
-            .flatten()
-            .filter_map(|env| env.value_from.as_ref()?.secret_key_ref.as_ref());
-        names.extend(keys.map(|key| key.name.as_str()));
-        let sources = container
-            .env_from
-            .iter()
-            .flatten()
-            .filter_map(|source| source.secret_ref.as_ref());
-        names.extend(sources.map(|secret| secret.name.as_str()));
-    }
-    for volume in spec.volumes.iter().flatten() {
-        names.extend(
-            volume
-                .secret
-                .as_ref()
-                .and_then(|secret| secret.secret_name.as_deref()),
-        );
-        let sources = volume
-            .projected
-            .iter()
-            .flat_map(|projected| projected.sources.iter().flatten());
-        names.extend(sources.filter_map(|source| Some(source.secret.as_ref()?.name.as_str())));
-    }
-    names
+/// Returns the Secrets that a pod, a pod template or the pods of a workload refer to.
+pub(crate) fn secret_names(object: &Value) -> BTreeSet<String> {
+    pod_inputs(object)
+        .into_iter()
+        .filter(|id| id.is_a::<Secret>())
+        .map(|id| id.name)
+        .collect()
 }

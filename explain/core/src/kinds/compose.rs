@@ -12,12 +12,11 @@ mod variables;
 mod volumes;
 mod wording;
 
-use api_typed::app::App;
-use api_typed::json::FromJson as _;
+use api_typed::app::{App, AppObjects};
 use api_typed::object::Object as _;
 use explain_types::{Finding, Fix, ObjectId, Verdict};
 use k8s_openapi::api::core::v1::{Pod, Service};
-use serde_json::json;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use self::member::Member;
 pub(crate) use self::origin::Origin;
@@ -147,15 +146,10 @@ pub(super) fn amend_app(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Find
 
     // The other services belong to the earlier revision again. It may lack some, or have other
     // ports and networks.
-    let mut services = app
-        .spec
-        .objects
-        .iter()
-        .filter(|entry| entry["kind"] == "Service");
-    let has_all_services = services.all(|entry| {
-        let name = entry["metadata"]["name"].as_str().unwrap_or_default();
-        matches!(cx.get::<Service>(&id.namespace, name), Ok(Some(_)))
-    });
+    let ids = app.spec.objects.iter().map(api_typed::app::ObjectId::of);
+    let has_all_services = ids
+        .filter(|entry| entry.is_a::<Service>())
+        .all(|service| matches!(cx.get::<Service>(&id.namespace, &service.name), Ok(Some(_))));
     causes.retain(|cause| {
         let is_certain = [connections::LOCALHOST, connections::PUBLISHED_PORT]
             .contains(&cause.reason.as_str())
@@ -175,16 +169,17 @@ fn rolled_back_workload(app: &App) -> Option<(ObjectId, Pod)> {
         .last()
         .filter(|last| last.number != status.target_revision)?;
     let (kind, name) = last.workload.as_deref()?.split_once('/')?;
-    let mut entries = app.spec.objects.iter();
-    let entry = entries.find(|entry| entry["kind"] == kind && entry["metadata"]["name"] == name)?;
 
-    let template = &entry["spec"]["template"];
-    let metadata = json!({"namespace": app.namespace(), "labels": template["metadata"]["labels"]});
-    let pod =
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]});
-    // The API server has refused a template that is invalid, and the revision says so.
-    let Ok(pod) = Pod::from_json(&pod.to_string()) else {
-        return None;
+    // Error ignored: the API server has refused an unreadable entry, and the revision says so.
+    let objects = AppObjects::parse(&app.spec).ok()?;
+    let mut owners = objects.pod_owners().iter();
+    let owner = owners.find(|owner| owner.id.kind == kind && owner.id.name == name)?;
+
+    let mut pod = owner.to_pod();
+    pod.metadata = ObjectMeta {
+        namespace: Some(app.namespace().to_owned()),
+        labels: pod.metadata.labels.take(),
+        ..ObjectMeta::default()
     };
     Some((explain_types::apps::workload_id(app, kind, name), pod))
 }

@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use super::workload::revisions::normalized;
-use crate::context::Context;
+use crate::context::{Context, secret_names};
 use crate::observation::Unavailable;
 use crate::view::{Unreadable, last_seen};
 
@@ -123,7 +123,7 @@ pub fn add_of_app(
     if let Some(pod) = &revision.pod
         && Verdict::of(&finding.causes) != Verdict::Broken
     {
-        add_pod(cx, pod, content, finding);
+        add_pod(cx, pod, content.map(revision_secrets), finding);
     }
 }
 
@@ -171,21 +171,23 @@ fn add_of_rollout(
             .extend(line.map(|line| format!("{CHANGED_SINCE} {number}: {line}")));
     }
     if let Some(pod) = &failure.pod {
-        add_pod(cx, pod, failed.as_ref(), finding);
+        add_pod(cx, pod, failed.as_ref().map(secret_names), finding);
     }
 }
 
-/// Adds what was wrong with the pod, its last warning, and its last lines. `content` is the
-/// revision's content. It names the Secrets to mask, so without it nothing is shown that the pod
-/// wrote.
-fn add_pod(cx: &Context<'_>, pod: &FailedPod, content: Option<&Value>, finding: &mut Finding) {
+/// Adds what was wrong with the pod, its last warning, and its last lines. `secrets` are the
+/// Secrets to mask. If they are unknown, nothing is shown that the pod wrote.
+fn add_pod(
+    cx: &Context<'_>,
+    pod: &FailedPod,
+    secrets: Option<BTreeSet<String>>,
+    finding: &mut Finding,
+) {
     if !pod.message.is_empty() {
         finding.message = format!("{}: {}", finding.message, pod.message);
     }
-    let Some(content) = content else { return };
+    let Some(secrets) = secrets else { return };
     let namespace = finding.object.namespace.clone();
-    let mut secrets = BTreeSet::new();
-    add_secret_names(content, &mut secrets);
 
     if let Some(warning) = last_warning(cx, &namespace, pod) {
         let warning = cx.mask_values(&namespace, &secrets, &warning);
@@ -261,22 +263,11 @@ fn last_warning(cx: &Context<'_>, namespace: &str, failed: &FailedPod) -> Option
         .clone()
 }
 
-/// Collects the names of the Secrets that the spec of an App, or a pod template, refers to.
-fn add_secret_names<'a>(value: &'a Value, names: &mut BTreeSet<&'a str>) {
-    match value {
-        Value::Object(fields) => {
-            names.extend(value["secretName"].as_str());
-            names.extend(items(&value["secrets"]).iter().filter_map(Value::as_str));
-            for reference in ["secret", "secretKeyRef", "secretRef"] {
-                names.extend(value[reference]["name"].as_str());
-            }
-            fields
-                .values()
-                .for_each(|field| add_secret_names(field, names));
-        }
-        Value::Array(list) => list.iter().for_each(|item| add_secret_names(item, names)),
-        _ => {}
-    }
+/// Returns the Secrets that the stored content of an App's revision lists or refers to.
+fn revision_secrets(content: &Value) -> BTreeSet<String> {
+    let listed = items(&content["secrets"]).iter().filter_map(Value::as_str);
+    let referred_to = items(&content["objects"]).iter().flat_map(secret_names);
+    listed.map(str::to_owned).chain(referred_to).collect()
 }
 
 #[test]

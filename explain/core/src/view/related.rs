@@ -24,7 +24,7 @@ pub struct PodTemplate {
     /// Topmost workload that controls the pod, or the pod itself.
     pub object: ObjectId,
     /// Path of the template with a final dot, such as `spec.template.`; empty for a pod.
-    pub prefix: &'static str,
+    pub prefix: String,
 }
 
 /// Metadata that is needed of objects that are not decoded.
@@ -139,20 +139,21 @@ impl View<'_> {
     pub fn pod_template(&self, pod: &Pod) -> PodTemplate {
         let mut template = PodTemplate {
             object: ObjectId::of(pod),
-            prefix: "",
+            prefix: String::new(),
         };
         let mut owner = pod.controller().cloned();
         for _ in 0..MAX_OWNERS {
             let Some(reference) = owner.take() else { break };
             let object = ObjectId::of_owner(pod.namespace(), &reference);
-            let prefix = match (object.group.as_str(), object.kind.as_str()) {
-                ("batch", "CronJob") => "spec.jobTemplate.spec.template.",
-                ("apps" | "batch", _) | ("", "ReplicationController") => "spec.template.",
-                _ => break,
-            };
             let Some(resource) = self.resource(&object.group, &object.kind) else {
                 break;
             };
+            let path = resource.behavior.pod_template;
+            if path.is_empty() {
+                break;
+            }
+            let prefix = format!("{}.", path.join("."));
+
             let Ok(Some((_, json))) = self.stored(
                 &object.group,
                 &resource.plural,
