@@ -8,7 +8,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::json::fields::{items, text};
-use api_typed::app::{App, AppSpec, Location, LostRevision, ObjectId, written_locations};
+use api_typed::app::{
+    App, AppSpec, Location, LostRevision, ObjectId, pod_inputs, written_locations,
+};
 use api_typed::object::Object as _;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::ControllerRevision;
@@ -189,27 +191,10 @@ pub fn uses_claim(workload: &Value, claim: &str) -> bool {
             .is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
     };
 
-    let pod = workload
-        .pointer(pod_spec_pointer(workload))
-        .unwrap_or(&Value::Null);
-    items(&pod["volumes"])
-        .iter()
-        .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
+    pod_inputs(workload).contains(&ObjectId::new("", "PersistentVolumeClaim", claim))
         || items(&workload["spec"]["volumeClaimTemplates"])
             .iter()
             .any(creates_claim)
-}
-
-/// Returns the JSON pointer to the pod spec of a CronJob, another workload or a pod.
-fn pod_spec_pointer(workload: &Value) -> &'static str {
-    let templates = [
-        "/spec/jobTemplate/spec/template/spec",
-        "/spec/template/spec",
-    ];
-    templates
-        .into_iter()
-        .find(|pointer| workload.pointer(pointer).is_some())
-        .unwrap_or("/spec")
 }
 
 /// Returns the content that an App of a backup was running. After a rollback, that is not its

@@ -1,8 +1,12 @@
 //! Turns claims and Apps of a backup into copies that share no volume, hostname, port or permission
 //! with the originals.
 
-use api::json::fields::entries;
-use api_typed::app::{App, AppSpec, Location, ObjectId, digest, refers_to, written_locations};
+use std::collections::BTreeSet;
+
+use api::json::fields::{entries, items};
+use api_typed::app::{
+    App, AppSpec, Location, ObjectId, digest, pod_inputs, pod_template_mut, written_locations,
+};
 use api_typed::local_volume::DRIVER;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
@@ -11,7 +15,7 @@ use oci::name::HOST;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::{Selection, pod_spec_pointer};
+use super::Selection;
 use crate::claim::RESTORED_FROM;
 use crate::namespace::{StoredObject, remove};
 
@@ -112,19 +116,18 @@ pub(super) fn add_app(
     let services = stored.iter().filter(|object| object.is_core(Service::KIND));
     selection.services = services.map(|service| service.name().to_owned()).collect();
 
-    let mut referrers = spec.objects.clone();
+    let secret_id = |name: &str| ObjectId::new("", Secret::KIND, name);
+    let mut needed: BTreeSet<ObjectId> = spec.objects.iter().flat_map(pod_inputs).collect();
+    needed.insert(ObjectId::new("", ServiceAccount::KIND, "default"));
+    needed.extend(spec.secrets.iter().map(|name| secret_id(name)));
+    needed.extend(spec.objects.iter().flat_map(pull_secrets).map(secret_id));
+
     // ServiceAccounts are first, because they name pull secrets.
     for kind in [ServiceAccount::KIND, Secret::KIND, ConfigMap::KIND] {
         for object in stored.iter().filter(|object| object.is_core(kind)) {
-            let name = object.name();
-            let is_needed = (kind == ServiceAccount::KIND && name == "default")
-                || (kind == Secret::KIND && spec.secrets.iter().any(|secret| secret == name))
-                || referrers.iter().any(|referrer| {
-                    refers_to(&referrer["spec"], name)
-                        || refers_to(&referrer["imagePullSecrets"], name)
-                });
-            if is_needed && spec.entry(&ObjectId::of(&object.object)).is_none() {
-                referrers.push(object.object.clone());
+            let id = ObjectId::of(&object.object);
+            if needed.contains(&id) && spec.entry(&id).is_none() {
+                needed.extend(pull_secrets(&object.object).map(secret_id));
                 let mut copy = selection.copy_of(object);
                 selection.rewrite_secret_data(&mut copy)?;
                 selection.objects.push(copy);
@@ -189,6 +192,13 @@ pub(super) fn add_app(
     Ok(())
 }
 
+/// Returns the pull secrets of a ServiceAccount, and nothing for an object of another kind.
+fn pull_secrets(object: &Value) -> impl Iterator<Item = &str> {
+    items(&object["imagePullSecrets"])
+        .iter()
+        .filter_map(|secret| secret["name"].as_str())
+}
+
 /// Removes the settings that only the original may have from an entry of an App. Returns the end of
 /// the warning to show if this changed the entry.
 fn isolate(entry: &mut Value) -> &'static str {
@@ -217,8 +227,7 @@ fn isolate(entry: &mut Value) -> &'static str {
         return "is not published; reach it with `orlop port-forward`";
     }
 
-    let pointer = pod_spec_pointer(entry);
-    if let Some(pod) = entry.pointer_mut(pointer) {
+    if let Some(pod) = pod_template_mut(entry).and_then(|template| template.get_mut("spec")) {
         isolate_pod(pod);
     }
     if id.is("batch", "CronJob") {
