@@ -8,8 +8,7 @@ use api::component::pod_security::policy::{
 };
 use api::component::pod_security::{details, violations};
 use api::json::fields::items;
-use api::registry::ResourceRegistry;
-use api_typed::app::ObjectId;
+use api_typed::app::{ObjectId, pod_template};
 use api_typed::object::Object as _;
 use client::Client;
 use client::core::writes::PatchType;
@@ -68,18 +67,6 @@ pub fn advice(namespace: &str) -> String {
     format!(
         "an administrator can allow all pods with `orlop label --overwrite namespace {namespace} {ENFORCE}=privileged`"
     )
-}
-
-/// Returns the pod template of a workload, or else the object itself, which may be a pod.
-fn pod_of(object: &Value) -> Option<&Value> {
-    let resource = ResourceRegistry::builtin()
-        .by_type(text_at(object, "/apiVersion"), text_at(object, "/kind"))?;
-    let pod = resource
-        .behavior
-        .pod_template
-        .iter()
-        .fold(object, |value, field| &value[*field]);
-    pod["spec"]["containers"].is_array().then_some(pod)
 }
 
 /// Returns a line for each Role and RoleBinding with which a pod may be able to change the level of its own namespace.
@@ -155,7 +142,9 @@ impl PodSecurity {
             ..self.enforced
         };
         for object in objects {
-            let Some(pod) = pod_of(object) else { continue };
+            let Some(pod) = pod_template(object) else {
+                continue;
+            };
             let id = ObjectId::of(object);
             let violated = violations(baseline, pod)
                 .into_iter()

@@ -1,5 +1,6 @@
 //! `set`: changes images, environment variables or resources of a workload.
 
+use api_typed::app::template_pointer;
 use clap::{Args, Subcommand};
 use client::core::writes::PatchType;
 use serde_json::{Map, Value, json};
@@ -198,15 +199,10 @@ async fn patch_each(
 }
 
 /// Returns the JSON pointer and value of the pod spec in a pod, workload or CronJob.
-fn pod_spec(object: &Value) -> Option<(&'static str, &Value)> {
-    [
-        "/spec/template/spec",
-        "/spec/jobTemplate/spec/template/spec",
-        "/spec",
-    ]
-    .into_iter()
-    .find_map(|pointer| Some((pointer, object.pointer(pointer)?)))
-    .filter(|(_, spec)| spec.get("containers").is_some())
+fn pod_spec(object: &Value) -> Option<(String, &Value)> {
+    let pointer = format!("{}/spec", template_pointer(object)?);
+    let spec = object.pointer(&pointer)?;
+    Some((pointer, spec))
 }
 
 /// Returns a strategic merge patch with the containers for which `change` returns one.

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api_typed::app::{AppSpec, DATA_FROM, ObjectId, digest, is_headless};
+use api_typed::app::{
+    AppSpec, DATA_FROM, ObjectId, digest, is_headless, pod_configuration, pod_template,
+    pod_template_mut, template_pointer,
+};
 use compose_core::{HashedSecret, HostOption, PullPolicy, object_name};
 use k8s_openapi::ByteString;
 use kubectl::client_config::text_at;
@@ -15,15 +18,6 @@ use crate::record;
 const CONFIG_DIGEST: &str = "app.orlop.dev/config-digest";
 /// Annotation of `kubectl apply`, which has the data of a Secret.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Fields of a pod that refer to a Secret or a ConfigMap, with its kind.
-const REFERENCES: [(&str, &str); 6] = [
-    ("secret", "Secret"),
-    ("secretRef", "Secret"),
-    ("secretKeyRef", "Secret"),
-    ("configMap", "ConfigMap"),
-    ("configMapRef", "ConfigMap"),
-    ("configMapKeyRef", "ConfigMap"),
-];
 
 /// Objects of manifests. `Debug` is left out because of the secrets.
 #[derive(Clone, Default)]
@@ -33,21 +27,9 @@ pub struct Objects {
     data: BTreeMap<ObjectId, BTreeMap<String, Vec<u8>>>,
 }
 
-/// Returns the path of the pod template of an object. A pod is its own.
-fn template_path(object: &Value) -> Option<&'static str> {
-    let has_pod = |path: &&str| {
-        object
-            .pointer(path)
-            .is_some_and(|it| it["spec"]["containers"].is_array())
-    };
-    ["/spec/template", "/spec/jobTemplate/spec/template", ""]
-        .into_iter()
-        .find(has_pod)
-}
-
 /// Returns the paths of the images in an object, each with the path of its pull policy.
 fn image_paths(object: &Value) -> Vec<(String, String)> {
-    let Some(template) = template_path(object) else {
+    let Some(template) = template_pointer(object) else {
         return Vec::new();
     };
     let places = [
@@ -73,21 +55,15 @@ fn image_paths(object: &Value) -> Vec<(String, String)> {
     paths
 }
 
-/// Adds the Secrets and ConfigMaps that a part of a pod refers to.
-fn add_references(value: &Value, found: &mut BTreeSet<ObjectId>) {
-    for (field, kind) in REFERENCES {
-        let name = value[field]["name"]
-            .as_str()
-            .or(value[field]["secretName"].as_str());
-        found.extend(name.map(|name| ObjectId::new("", kind, name)));
+/// Replaces each reference to an image by its pinned reference.
+fn pin_images(object: &mut Value, pins: &BTreeMap<String, String>) {
+    for (path, _) in image_paths(object) {
+        if let Some(pinned) = pins.get(text_at(object, &path))
+            && let Some(image) = object.pointer_mut(&path)
+        {
+            *image = json!(pinned);
+        }
     }
-    let members = value
-        .as_object()
-        .into_iter()
-        .flat_map(|members| members.values());
-    members
-        .chain(value.as_array().into_iter().flatten())
-        .for_each(|child| add_references(child, found));
 }
 
 /// Sets an annotation. Metadata of the wrong type is left for the server to refuse.
@@ -221,12 +197,12 @@ impl Objects {
         Ok(())
     }
 
-    /// Returns the references to images, and those of them whose pods have pull secrets.
+    /// Returns the references to images, and the references whose pods have pull secrets.
     pub fn images(&self) -> (BTreeMap<String, PullPolicy>, BTreeSet<String>) {
         let mut images = BTreeMap::new();
         let mut private = BTreeSet::new();
         for object in self.entries.values() {
-            let template = template_path(object).and_then(|path| object.pointer(path));
+            let template = pod_template(object);
             for (image, policy) in image_paths(object) {
                 let policy = match text_at(object, &policy) {
                     "Always" => PullPolicy::Always,
@@ -253,49 +229,26 @@ impl Objects {
         images: BTreeMap<String, String>,
     ) -> (AppSpec, Vec<HashedSecret>) {
         let mut secrets = BTreeMap::new();
-        for (id, data) in self.data {
+        for (id, data) in std::mem::take(&mut self.data) {
             let secret = HashedSecret::new(app, &object_name(&id.name), hash_key, data);
             self.entries
                 .entry(id)
                 .and_modify(|entry| annotate(entry, DATA_FROM, secret.name.clone()));
             secrets.insert(secret.name.clone(), secret);
         }
-        let complete = |entry: &Value| {
+
+        let mut objects = Vec::new();
+        for entry in self.entries.values() {
             let mut object = entry.clone();
-            for (path, _) in image_paths(entry) {
-                if let Some((image, pinned)) = object
-                    .pointer_mut(&path)
-                    .zip(images.get(text_at(entry, &path)))
-                {
-                    *image = json!(pinned);
-                }
+            pin_images(&mut object, &images);
+            if let Some(digest) = self.config_digest(entry)
+                && let Some(template) = pod_template_mut(&mut object)
+            {
+                annotate(template, CONFIG_DIGEST, digest);
             }
-            if let Some(template) = template_path(entry).and_then(|path| object.pointer_mut(path)) {
-                let mut references = BTreeSet::new();
-                add_references(&template["spec"], &mut references);
-                let content = |it: &Value| {
-                    json!([
-                        it["data"],
-                        it["binaryData"],
-                        it["metadata"]["annotations"][DATA_FROM]
-                    ])
-                };
-                let used: Vec<_> = references
-                    .iter()
-                    .filter_map(|id| self.entries.get(id))
-                    .map(content)
-                    .collect();
-                if !used.is_empty() {
-                    annotate(
-                        template,
-                        CONFIG_DIGEST,
-                        digest(&used.into())[..16].to_owned(),
-                    );
-                }
-            }
-            object
-        };
-        let objects = self.entries.values().map(complete).collect();
+            objects.push(object);
+        }
+
         let spec = AppSpec {
             objects,
             secrets: secrets.keys().cloned().collect(),
@@ -303,6 +256,24 @@ impl Objects {
             ..AppSpec::default()
         };
         (spec, secrets.into_values().collect())
+    }
+
+    /// Returns the [`CONFIG_DIGEST`] of an entry, if its pods read configuration from the App.
+    fn config_digest(&self, entry: &Value) -> Option<String> {
+        let mut contents = Vec::new();
+        for id in pod_configuration(entry) {
+            if let Some(input) = self.entries.get(&id) {
+                let data_source = &input["metadata"]["annotations"][DATA_FROM];
+                contents.push(json!([input["data"], input["binaryData"], data_source]));
+            }
+        }
+        if contents.is_empty() {
+            return None;
+        }
+
+        let mut digest = digest(&contents.into());
+        digest.truncate(16);
+        Some(digest)
     }
 }
 

@@ -9,6 +9,7 @@ use admin_commands::status::report::Health;
 use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::json::fields::{items, number_at};
+use api_typed::app::pod_template;
 use explain_types::ObjectId;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::CronJob;
@@ -268,10 +269,7 @@ fn is_idle(workload: &Value) -> bool {
 
 impl<'a> Workload<'a> {
     fn template(&self) -> Option<&'a Value> {
-        let object = self.object?;
-        object
-            .pointer("/spec/template")
-            .or(object.pointer("/spec/jobTemplate/spec/template"))
+        pod_template(self.object?)
     }
 
     fn item(&self, marks: &Marks<'_>, id: ObjectId) -> Item {

@@ -163,7 +163,7 @@ fn service(observation: &Observation, rows: &Rows<'_>, app: &app::App, id: Objec
     let item = row.and_then(|row| row.workload.as_ref());
 
     let spec = &object["spec"];
-    let template = &app::template_owner(object)["spec"]["template"];
+    let template = app::pod_template(object).unwrap_or(&Value::Null);
     let containers = items(&template["spec"]["containers"]).iter();
     let runs = !is_stopped(object);
     Service {
