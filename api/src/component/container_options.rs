@@ -82,6 +82,10 @@ pub struct ContainerOptions {
     /// Devices of the node, by their absolute paths in the container.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub devices: BTreeMap<String, HostDevice>,
+    /// [Time zone files](is_time_zone_path) of the node, by their absolute paths in the container.
+    /// They are mounted read-only. A file that the node lacks is left out.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub time_zone_files: BTreeMap<String, String>,
 }
 
 /// Device of the node, or all devices in one of its directories.
@@ -129,6 +133,21 @@ pub enum InvalidOptions {
         /// Description of the problem, beginning with the name of the option.
         problem: String,
     },
+}
+
+/// Returns whether a path of a node has its time zone, or is part of the time zone database.
+/// These files are no secret, and a pod that reads them can run on any node.
+pub fn is_time_zone_path(path: &str) -> bool {
+    let is_known = matches!(
+        path,
+        "/etc/localtime" | "/etc/timezone" | "/usr/share/zoneinfo"
+    ) || path.starts_with("/usr/share/zoneinfo/");
+    is_known && is_plain_absolute_path(path)
+}
+
+/// Returns whether a path is absolute, and has no `..`.
+fn is_plain_absolute_path(path: &str) -> bool {
+    path.starts_with('/') && path.split('/').all(|part| part != "..")
 }
 
 /// Returns the number of a signal such as `SIGQUIT`, `quit`, `3` or `RTMIN+3`. `None` if Linux does not have it.
@@ -270,7 +289,7 @@ impl ContainerOptions {
             return Some("oomScoreAdj must be between -1000 and 1000".to_owned());
         }
         for (path, HostDevice { permissions, .. }) in &self.devices {
-            if !path.starts_with('/') || path.split('/').any(|part| part == "..") {
+            if !is_plain_absolute_path(path) {
                 return Some(format!(
                     "devices: {path:?} must be an absolute path without .."
                 ));
@@ -278,6 +297,14 @@ impl ContainerOptions {
             if permissions.is_empty() || !permissions.chars().all(|letter| "rwm".contains(letter)) {
                 return Some(format!(
                     "devices: the permissions {permissions:?} must be some of r, w and m"
+                ));
+            }
+        }
+        for (path, source) in &self.time_zone_files {
+            if !is_plain_absolute_path(path) || !is_time_zone_path(source) {
+                return Some(format!(
+                    "timeZoneFiles: cannot mount {source:?} at {path:?}; mount /etc/localtime, \
+                     /etc/timezone or a part of /usr/share/zoneinfo at an absolute path"
                 ));
             }
         }
@@ -386,6 +413,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn time_zone_files_reach_no_other_path_of_the_node() {
+        let is_accepted = |source: &str| {
+            let options = serde_json::json!({"web": {"timeZoneFiles": {"/etc/localtime": source}}});
+            PodOptions::parse(&options.to_string()).is_ok()
+        };
+
+        assert!(is_accepted("/etc/localtime"));
+        assert!(is_accepted("/usr/share/zoneinfo/Europe/Berlin"));
+        assert!(!is_accepted("/etc/shadow"));
+        assert!(!is_accepted("/usr/share/zoneinfo/../../../etc/shadow"));
+        assert!(!is_accepted("/usr/share/zoneinfo-secrets"));
+    }
 
     #[test]
     fn options_survive_the_annotation() {

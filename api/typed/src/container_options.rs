@@ -5,7 +5,8 @@
 //! `PodOptions::default().with(container, options).to_annotation()`.
 
 pub use api::component::container_options::{
-    ContainerOptions, HostDevice, InvalidOptions, PodOptions, Seed, ULIMITS, Ulimit, signal_number,
+    ContainerOptions, HostDevice, InvalidOptions, PodOptions, Seed, ULIMITS, Ulimit,
+    is_time_zone_path, signal_number,
 };
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 

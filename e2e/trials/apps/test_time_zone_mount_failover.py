@@ -1,6 +1,7 @@
 """Gitea's Compose file, like many others, mounts /etc/localtime."""
 
-import pytest
+import hashlib
+from pathlib import Path
 
 from lab.app import App
 from lab.waiting import scaled, ticks
@@ -16,14 +17,13 @@ volumes: {data: {}}
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="volume replication assumes that any host path, even a time zone, pins its pod",
-)
 def test_time_zone_mount_failover(app: App) -> None:
     """A service with a time zone file can follow its volume to the replica."""
     app.write_compose(PROJECT)
-    app.deploy("--yes")
+    # Without --yes, a deployment that needs privileges is refused.
+    app.deploy()
+    zone_of_node = hashlib.sha256(Path("/etc/localtime").read_bytes()).hexdigest()
+    assert zone_of_node in app.shell("app", "sha256sum /etc/localtime")
 
     for _ in ticks(scaled(45), interval=3):
         assert "cannot fail over" not in app.namespace.orlop("why", "pvc/data", check=False).output

@@ -42,6 +42,17 @@ pub(super) async fn apply(
     for (target, device) in &options.devices {
         config.devices.extend(devices(node, pod, target, device)?);
     }
+    for (target, source) in &options.time_zone_files {
+        match std::fs::canonicalize(source) {
+            Ok(path) => config
+                .mounts
+                .push(cri::Mount::bind(path, target.into(), true)),
+            // For example, Debian 13 has no /etc/timezone.
+            Err(error) => {
+                tracing::debug!(%error, %source, "cannot find a time zone file; leaving it out");
+            }
+        }
+    }
 
     let fs_group = |volume: &str| {
         let published = node.volumes.published(pod.uid(), volume);

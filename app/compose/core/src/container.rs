@@ -142,6 +142,7 @@ fn container(
     let (mut security, mut options) = security::of(cx, service, is_alone, template);
     security::restrict(cx, service, image, template, &mut security);
     options.seed = mounts.seeds.clone();
+    options.time_zone_files = mounts.time_zone_files.clone();
     template.options = std::mem::take(&mut template.options).with(name, options);
     json!({
         "name": name,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use api_typed::anonymous_volume::is_scratch;
-use api_typed::container_options::Seed;
+use api_typed::container_options::{Seed, is_time_zone_path};
 use compose_model::{Mount, MountKind, Service, parse_bytes};
 use serde_json::{Value, json};
 
@@ -19,9 +19,6 @@ use crate::storage::{
     CONTENT, Source, Storage, client_path, in_memory, is_engine_socket, is_shared,
 };
 use crate::template::Template;
-
-/// Paths that every node has, and with which a service can run on any of them.
-const ON_EVERY_NODE: [&str; 3] = ["/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo"];
 
 /// A mount with its volume.
 #[derive(Default)]
@@ -45,6 +42,8 @@ type Mounts = BTreeMap<String, Mounted>;
 pub(crate) struct ContainerMounts {
     pub mounts: Vec<Value>,
     pub seeds: BTreeMap<String, Seed>,
+    /// Time zone files of the node, by their paths in the container.
+    pub time_zone_files: BTreeMap<String, String>,
 }
 
 /// Adds the volumes of a service to its pod.
@@ -90,11 +89,13 @@ pub(crate) fn add(
             .as_str()
             .filter(|it| !is_shared(cx, it));
         let host_path = source["hostPath"]["path"].as_str();
-        let host_path = host_path.filter(|path| {
-            !ON_EVERY_NODE
-                .iter()
-                .any(|it| Path::new(path).starts_with(it))
-        });
+        // As a `hostPath` volume, a time zone file would need the Pod Security level `privileged`.
+        if let Some(file) = host_path
+            && is_time_zone_path(file)
+        {
+            result.time_zone_files.insert(path, file.to_owned());
+            continue;
+        }
         template.claims.extend(claim.map(str::to_owned));
         template.host_paths.extend(host_path.map(str::to_owned));
         template.is_exclusive |=

@@ -29,7 +29,7 @@ const ONLY_IN_ORLOP: [(&str, &str); 11] = [
     (HOST_GATEWAY, "names for the node of a pod"),
     (
         CONTAINER_OPTIONS,
-        "users by name, ulimits, init, stop signals, and filling volumes from images",
+        "users by name, ulimits, init, stop signals, time zone files, and filling volumes from images",
     ),
     (AUTO_EXPAND, "volumes that grow"),
     (

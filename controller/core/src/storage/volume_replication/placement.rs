@@ -5,6 +5,7 @@ use std::time::Duration;
 use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE};
 use api_typed::component::{label_selector, required_node_affinity, taint, toleration};
+use api_typed::container_options::is_time_zone_path;
 use api_typed::local_volume::{Space, has_full_allocation, node_of};
 use api_typed::node::taints;
 use api_typed::object::Object as _;
@@ -469,7 +470,8 @@ impl Group<'_> {
                 .volumes
                 .iter()
                 .flatten()
-                .any(|volume| volume.host_path.is_some())
+                .filter_map(|volume| volume.host_path.as_ref())
+                .any(|source| !is_time_zone_path(&source.path))
             {
                 "has a hostPath volume".to_owned()
             } else if !can_run(pod, replica) {
