@@ -11,7 +11,6 @@ pub use api::component::container_options::{
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 
 use crate::annotations::CONTAINER_OPTIONS;
-use crate::anonymous_volume::is_scratch;
 
 /// Returns the options of a container, which are the default ones if the annotation does not name it.
 ///
@@ -31,8 +30,8 @@ pub fn of_container(pod: &Pod, container: &str) -> Result<ContainerOptions, Inva
     Ok(options.0.remove(container).unwrap_or_default())
 }
 
-/// Returns the anonymous volumes that are lost with the pod, except those for caches, logs and the like: each
-/// `emptyDir` on disk that is filled from the image of its container.
+/// Returns the anonymous volumes that are lost with the pod: each `emptyDir` on disk that is
+/// filled from the image of its container.
 pub fn anonymous_data_mounts(pod: &Pod) -> Vec<(&Container, &VolumeMount)> {
     let text = pod
         .metadata
@@ -55,14 +54,14 @@ pub fn anonymous_data_mounts(pod: &Pod) -> Vec<(&Container, &VolumeMount)> {
                 .seed
                 .get(&mount.mount_path)
                 .is_some_and(|seed| seed.volume.is_none());
-            let has_data = is_seeded && !is_scratch(&mount.mount_path);
             let volume = spec
                 .volumes
                 .iter()
                 .flatten()
                 .find(|volume| volume.name == mount.name);
             let source = volume.and_then(|volume| volume.empty_dir.as_ref());
-            if has_data && source.is_some_and(|source| source.medium.as_deref() != Some("Memory")) {
+            if is_seeded && source.is_some_and(|source| source.medium.as_deref() != Some("Memory"))
+            {
                 found.push((container, mount));
             }
         }

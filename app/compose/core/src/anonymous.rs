@@ -21,7 +21,7 @@ const MAX_PLACED: i64 = 50;
 
 /// Returns the names of the claims that [`keep`] gives to the replicas of a workload.
 pub(crate) fn claims(workload: &Workload<'_, '_>, template: &Template) -> Vec<String> {
-    if !has_data(workload, template) || obstacle(workload).is_some() {
+    if template.anonymous.is_empty() || obstacle(workload).is_some() {
         return Vec::new();
     }
     let replicas = workload.main.service.replicas().clamp(1, MAX_PLACED);
@@ -38,14 +38,17 @@ pub(crate) fn keep<'a>(
     template: &mut Template,
     is_deployed: bool,
 ) {
-    if !has_data(workload, template) {
+    if template.anonymous.is_empty() {
         return;
     }
     let key = workload.key();
 
     // A claim for the running pods would replace them, and so delete what it is meant to keep.
-    let unchanged = "save its files before you change the service; from then on, it is kept";
-    if let Some(advice) = obstacle(workload).or(is_deployed.then_some(unchanged)) {
+    let mut advice = obstacle(workload);
+    if advice.is_none() && is_deployed && workload.kind == Kind::Deployment {
+        advice = Some("save its files before you change the service; from then on, it is kept");
+    }
+    if let Some(advice) = advice {
         for path in template.anonymous.values() {
             let message = format!(
                 "the anonymous volume {path} is emptied when the pod is replaced; {advice}"
@@ -105,11 +108,6 @@ fn claim_name(workload: &Workload<'_, '_>, ordinal: i64) -> String {
     format!("{ANONYMOUS_VOLUME}-{}-{ordinal}", workload.name)
 }
 
-/// A service that must complete often has the image of a database, and leaves nothing in its `VOLUME`.
-fn has_data(workload: &Workload<'_, '_>, template: &Template) -> bool {
-    !template.anonymous.is_empty() && !matches!(workload.kind, Kind::Job { awaited: true, .. })
-}
-
 /// Returns what to do if the workload cannot have a claim for each pod.
 fn obstacle(workload: &Workload<'_, '_>) -> Option<&'static str> {
     match workload.kind {
@@ -117,7 +115,9 @@ fn obstacle(workload: &Workload<'_, '_>) -> Option<&'static str> {
             Some("to keep the data of a global service, mount an absolute path there")
         }
         _ if workload.main.service.replicas() <= 1 => None,
-        Kind::Job { .. } => Some("to keep the data of several replicas, set restart: always"),
+        Kind::Job { .. } => {
+            Some("to keep the data of a task with several replicas, name the volume")
+        }
         _ => workload
             .main
             .idle

@@ -5,7 +5,6 @@ mod files;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use api_typed::anonymous_volume::is_scratch;
 use api_typed::container_options::{Seed, is_time_zone_path};
 use compose_model::{Mount, MountKind, Service, parse_bytes};
 use serde_json::{Value, json};
@@ -81,7 +80,7 @@ pub(crate) fn add(
             seed,
             seed_image,
         } = mounted;
-        if is_anonymous && !read_only && !is_scratch(&path) && !member.renews_volumes {
+        if is_anonymous && !read_only && !member.renews_volumes {
             template.anonymous.insert(name.clone(), path.clone());
         }
         // A shared claim ties its pods neither to one node nor to one writer.
@@ -137,7 +136,7 @@ fn private(service: &Service, path: &str, source: Value) -> Mounted {
     }
 }
 
-/// Returns the mount of an anonymous volume. `anonymous.rs` replaces its `emptyDir` if it may have data.
+/// Returns the mount of an anonymous volume. `anonymous.rs` replaces its `emptyDir` by a claim.
 fn anonymous(service: &Service, path: &str, seed: Option<Seed>) -> Mounted {
     Mounted {
         seed,
