@@ -21,6 +21,8 @@ pub const SSH_DESTINATION: &str = "orlop.dev/ssh-destination";
 pub const DOCKER_DNS: &str = "orlop.dev/docker-dns";
 /// Pod. Hostnames, separated by commas, for which its `/etc/hosts` has the addresses of its node.
 pub const HOST_GATEWAY: &str = "orlop.dev/host-gateway";
+/// Pod. Hostnames, separated by commas, for which its `/etc/hosts` has its own addresses.
+pub const OWN_NAMES: &str = "orlop.dev/own-names";
 /// Pod. Handler of its RuntimeClass, which admission records for the scheduler.
 pub const RUNTIME_HANDLER: &str = "orlop.dev/runtime-handler";
 /// Pod. Settings of its containers as JSON; see [`crate::container_options`].

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use oci::name::is_in_cluster;
 
-use crate::annotations::{CONTAINER_OPTIONS, DOCKER_DNS, HOST_GATEWAY};
+use crate::annotations::{CONTAINER_OPTIONS, DOCKER_DNS, HOST_GATEWAY, OWN_NAMES};
 use crate::object::Object as _;
 
 /// Label of a node with an external kubelet.
@@ -12,10 +12,11 @@ pub const LABEL: &str = "orlop.dev/external-kubelet";
 pub const DEMO_IMAGE: &str = "orlop.dev/demo";
 
 /// Annotations of pods that an external kubelet would ignore.
-const ANNOTATIONS: [&str; 4] = [
+const ANNOTATIONS: [&str; 5] = [
     CONTAINER_OPTIONS,
     DOCKER_DNS,
     HOST_GATEWAY,
+    OWN_NAMES,
     "k8s.v1.cni.cncf.io/networks",
 ];
 

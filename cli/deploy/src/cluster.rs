@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api_typed::app::{App, AppSpec};
+use api_typed::app::{APP_LABEL, App, AppSpec, SERVICE_LABEL};
 use api_typed::object::{Object as _, ObjectKey, TypedObject};
+use api_typed::pod::{holds_state, is_active};
 use api_typed::preview;
 use client::core::object::ObjectRef;
 use client::core::writes::PatchType;
@@ -13,7 +14,7 @@ use client::params::{ListParams, Patch};
 use client::{Client, ClientError};
 use compose_core::Variables;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{Namespace, Secret};
+use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kubectl::rollout::variables::{KEY_ENTRY, key_name};
 pub use kubectl::rollout::{running_spec, unless_forbidden};
@@ -66,6 +67,26 @@ pub async fn list<K: TypedObject>(
     Ok(listed
         .with_context(|| format!("cannot list {}", K::plural(&())))?
         .map(|list| list.items))
+}
+
+/// Returns the host names of the App's pods with volumes, by service. It is empty if the user may
+/// not list pods.
+pub async fn host_names(target: &Target) -> Result<BTreeMap<String, String>> {
+    let pods = list::<Pod>(&target.client, Some(&target.namespace)).await?;
+
+    let mut names = BTreeMap::new();
+    for pod in pods.iter().flatten() {
+        if pod.label(APP_LABEL) == Some(target.name.as_str())
+            && is_active(pod)
+            && let Some(service) = pod.label(SERVICE_LABEL)
+            && let Some(spec) = &pod.spec
+            && spec.volumes.iter().flatten().any(holds_state)
+        {
+            let name = spec.hostname.as_deref().unwrap_or(pod.name());
+            names.insert(service.to_owned(), name.to_owned());
+        }
+    }
+    Ok(names)
 }
 
 /// Returns the Images of a namespace, or none if the user may not list them.

@@ -444,6 +444,7 @@ async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> R
             .map(|app| state.running.as_ref().unwrap_or(&app.spec).clone()),
         is_restricted: state.pod_security.enforced.level == SecurityLevel::Restricted,
         claims,
+        host_names: cluster::host_names(target).await?,
         services,
         has_other_ingresses: !ingresses.iter().all(is_own),
         nodes,

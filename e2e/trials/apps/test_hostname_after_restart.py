@@ -1,7 +1,5 @@
 """RabbitMQ keeps its queues in a directory that is named after its host."""
 
-import pytest
-
 from lab.app import App
 from lab.waiting import wait_until
 
@@ -12,10 +10,6 @@ volumes: {data: {}}
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="the host name is the name of the pod, which changes with each restart",
-)
 def test_hostname_after_restart(app: App) -> None:
     """`compose restart` keeps the host name of a container, as in Docker."""
     app.write_compose(PROJECT)

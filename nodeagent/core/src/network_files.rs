@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use api_typed::annotations::{DOCKER_DNS, HOST_GATEWAY};
+use api_typed::annotations::{DOCKER_DNS, HOST_GATEWAY, OWN_NAMES};
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -125,6 +125,13 @@ pub fn hosts_file(
             match fqdn(pod, node_name, cluster_domain) {
                 Some(name) => text.push_str(&format!("{ip}\t{name}\t{host}\n")),
                 None => text.push_str(&format!("{ip}\t{host}\n")),
+            }
+        }
+        // The host name has its line already. A second line would give programs each address twice.
+        let own_names = pod.annotation(OWN_NAMES).unwrap_or_default();
+        for name in own_names.split(',').map(str::trim) {
+            if !name.is_empty() && name != host {
+                text.extend(ips.iter().map(|ip| format!("{ip}\t{name}\n")));
             }
         }
     }
@@ -316,6 +323,25 @@ fn parse(text: &str) -> ResolvConf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_own_name_has_the_address_of_the_pod_once() {
+        let metadata = serde_json::json!({"name": "db", "annotations": {OWN_NAMES: "db,mongo"}});
+        let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": metadata})).unwrap();
+
+        let hosts = hosts_file(
+            &pod,
+            &["10.0.0.7".parse().unwrap()],
+            "a",
+            "cluster.local",
+            "",
+        );
+
+        assert!(
+            hosts.ends_with("allrouters\n10.0.0.7\tdb\n10.0.0.7\tmongo\n"),
+            "{hosts}"
+        );
+    }
 
     #[test]
     fn local_name_servers_are_replaced_by_the_nodes() {

@@ -89,6 +89,9 @@ pub struct Cluster {
     pub is_restricted: bool,
     /// Claims of the namespace.
     pub claims: Option<Vec<PersistentVolumeClaim>>,
+    /// Host names under which services have written to their volumes so far, by the
+    /// [label](crate::service_label) of each service.
+    pub host_names: BTreeMap<String, String>,
     /// Services of all namespaces. Needed only if `Requirements::uses_node_ports`.
     pub services: Vec<Service>,
     /// Whether there is an Ingress in any namespace, other than those of this App. Needed in the same case.

@@ -15,6 +15,7 @@ mod container;
 mod context;
 mod extension;
 mod generated;
+mod identity;
 mod images;
 mod ingress;
 mod inputs;

@@ -17,7 +17,7 @@ use crate::names::service_label;
 use crate::storage::Storage;
 use crate::template::Template;
 use crate::workload::{Kind, Workload, joined_service};
-use crate::{container, mounts};
+use crate::{container, identity, mounts};
 
 /// Docker's default of `stop_grace_period`, in seconds.
 const GRACE_PERIOD: i32 = 10;
@@ -80,6 +80,7 @@ pub(crate) fn template(
         add_sysctls(cx, service, on_host, &mut template);
         add_runtime(cx, service, &mut template);
     }
+    identity::resolve_own_names(workload, &mut template);
     if !on_host {
         template
             .annotations

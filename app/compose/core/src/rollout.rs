@@ -14,6 +14,7 @@ use crate::anonymous;
 use crate::container::health::{self, Healthcheck};
 use crate::context::{Context, Key, seconds};
 use crate::extension::{ProjectExtension, Schedule};
+use crate::identity;
 use crate::lifecycle::RESTARTS_AFTER;
 use crate::names::service_label;
 use crate::placement::Templates;
@@ -73,6 +74,10 @@ pub(crate) fn add<'a>(
             }
         }
         anonymous::keep(cx, workload, &mut template, is_deployed);
+        // A new host name would replace pods whose anonymous volumes have no claim yet.
+        if !is_deployed || template.anonymous.is_empty() {
+            identity::keep_host_name(cx, workload, &mut template);
+        }
         let is_replaced = add_workload(cx, workload, &template);
         done.insert(
             name,

@@ -1,6 +1,6 @@
 //! Services and Ingresses: how a workload is reached from inside and from outside of the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use api_typed::annotations::{ALL_PORTS, DNS_ALIASES, IDLE_AFTER};
 use api_typed::load_balancer::MAX_PORTS;
@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
 use crate::extension::EXTENSION;
+use crate::identity::own_names;
 use crate::ingress::{ingress, path};
 use crate::names::object_name;
 use crate::ports::{self, Port, TCP};
@@ -120,35 +121,18 @@ fn aliases<'a>(
     workload: &Workload<'_, 'a>,
     owners: &mut BTreeMap<String, &'a str>,
 ) -> Vec<String> {
-    let links = || {
-        cx.project
-            .services
-            .values()
-            .flat_map(|other| &other.links)
-            .filter_map(|link| link.split_once(':'))
-    };
-    let mut names = BTreeSet::new();
-    for service in workload.members.iter().map(|member| member.service) {
-        let own = [
-            Some(&service.name),
-            service.container_name.as_ref(),
-            service.hostname.as_ref(),
-        ]
-        .into_iter()
-        .flatten();
-        let own = own
-            .chain(
-                service
-                    .networks
-                    .values()
-                    .flat_map(|network| &network.aliases),
-            )
-            .map(String::as_str);
-        let linked = links()
-            .filter(|(name, _)| *name == service.name)
-            .map(|(_, alias)| alias);
-        names.extend(own.chain(linked).map(str::to_ascii_lowercase));
+    let mut names = own_names(workload);
+    for link in cx.project.services.values().flat_map(|other| &other.links) {
+        if let Some((target, alias)) = link.split_once(':')
+            && workload
+                .members
+                .iter()
+                .any(|member| member.service.name == target)
+        {
+            names.insert(alias.to_ascii_lowercase());
+        }
     }
+
     let key = workload.key();
     let main = workload.main.service.name.as_str();
     names.remove(&workload.name);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::annotations::CONTAINER_OPTIONS;
+use api_typed::annotations::{CONTAINER_OPTIONS, OWN_NAMES};
 use api_typed::app::{RESTARTED_AT, SERVICE_LABEL, template_owner};
 use api_typed::awaited_ports::AWAITED_PORTS;
 use api_typed::container_options::PodOptions;
@@ -44,6 +44,7 @@ pub(crate) struct Template {
 pub(crate) fn without_hints(template: &Value) -> Value {
     let mut template = template.clone();
     template["metadata"]["annotations"][AWAITED_PORTS] = Value::Null;
+    template["metadata"]["annotations"][OWN_NAMES] = Value::Null;
     template["metadata"]["annotations"][RESTARTED_AT] = Value::Null;
     template["spec"]["affinity"]["podAffinity"][PREFERRED] = Value::Null;
     prune(&mut template);

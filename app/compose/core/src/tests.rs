@@ -4,6 +4,7 @@
 //!
 //! - `image REFERENCE CONFIG`, `path PATH missing|file|directory [DIGEST]`, `file PATH [CONTENT]`, `host OPTION`, `plain`, `restricted`
 //! - `claim JSON`, `service JSON`, `node JSON`, `previous JSON`: objects of the cluster; `previous` is one of the App
+//! - `hostname SERVICE NAME`: the host name of a running pod
 //! - `local CLAIM NODE`: a claim with a local volume on this node
 //! - `refusal TEXT`, `warning TEXT`: the start of each diagnostic after the name of the file. No other may occur.
 //! - `KIND/NAME POINTER JSON`: `pod` and `container` stand for the template's spec and its first container. `App/shop`
@@ -87,6 +88,9 @@ fn add_input(line: &str, options: &mut Options, inputs: &mut Inputs) -> bool {
             );
         }
         "host" => options.hosts.push(rest.parse().unwrap()),
+        "hostname" => {
+            cluster.host_names.insert(name.to_owned(), value.to_owned());
+        }
         "restricted" => cluster.is_restricted = true,
         "plain" => options.plain = true,
         "claim" => cluster

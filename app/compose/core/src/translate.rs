@@ -3,7 +3,7 @@
 use api::registry::ResourceRegistry;
 use api_typed::annotations::{
     ALL_PORTS, AUTO_EXPAND, CONTAINER_OPTIONS, DNS_ALIASES, DOCKER_DNS, HOST_GATEWAY, IDLE_AFTER,
-    SAME_NODE_AS,
+    OWN_NAMES, SAME_NODE_AS,
 };
 use api_typed::app::{AppSpec, DEPENDS_ON, template_owner};
 use api_typed::replication::{FAILOVER, REPLICATE};
@@ -22,10 +22,11 @@ use crate::{
 };
 
 /// Annotations that other clusters ignore, and what they stand for.
-const ONLY_IN_ORLOP: [(&str, &str); 11] = [
+const ONLY_IN_ORLOP: [(&str, &str); 12] = [
     (ALL_PORTS, "reaching ports that are not declared"),
     (DNS_ALIASES, "further names of a service"),
     (DOCKER_DNS, "DNS at 127.0.0.11"),
+    (OWN_NAMES, "listening on the name of a service"),
     (HOST_GATEWAY, "names for the node of a pod"),
     (
         CONTAINER_OPTIONS,

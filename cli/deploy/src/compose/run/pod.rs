@@ -1,7 +1,7 @@
 //! The pod of `compose run`.
 
 use api::json::fields::items;
-use api_typed::annotations::CONTAINER_OPTIONS;
+use api_typed::annotations::{CONTAINER_OPTIONS, OWN_NAMES};
 use api_typed::anonymous_volume::ANONYMOUS_LABEL;
 use api_typed::app::{App, AppSpec, SERVICE_LABEL};
 use api_typed::container_options::PodOptions;
@@ -64,6 +64,13 @@ pub fn one_off(
     remove_fields(&mut pod["spec"], "", &["topologySpreadConstraints"]);
     if let Some(affinity) = pod.pointer_mut("/spec/affinity") {
         remove_fields(affinity, "", &["podAntiAffinity"]);
+    }
+    // In `compose run db psql -h db`, the name of the service must lead to the running service.
+    if let Some(annotations) = pod.pointer_mut("/metadata/annotations") {
+        remove_fields(annotations, "", &[OWN_NAMES]);
+    }
+    if pod["spec"]["hostname"] == name {
+        remove_fields(&mut pod["spec"], "", &["hostname"]);
     }
     set_options(&mut pod, &name, arguments)?;
 
