@@ -2,8 +2,6 @@
 
 import re
 
-import pytest
-
 from lab import images
 from lab.app import App
 from lab.waiting import ticks
@@ -19,10 +17,6 @@ services:
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="each port that an image exposes counts as a port that other pods must reach",
-)
 def test_admin_port_on_loopback(app: App) -> None:
     """Nobody is told to open a port that only the image names, and that nothing uses."""
     app.load_image(images.busybox("proxy:1", ExposedPorts={"80/tcp": {}, "2019/tcp": {}}))

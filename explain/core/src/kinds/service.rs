@@ -108,15 +108,21 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
         }
         // Charts declare ports, such as one for metrics, that the program opens only with some settings.
         let has_working_port = by_port.iter().any(|traffic| traffic.problems.is_empty());
-        let problems = ports(service)
-            .iter()
-            .zip(by_port)
-            .flat_map(|(port, traffic)| {
-                traffic
-                    .problems
-                    .into_iter()
-                    .filter(move |problem| !is_harmless(service, port, problem))
-            });
+        let mut problems = Vec::new();
+        for (port, traffic) in ports(service).iter().zip(by_port) {
+            let is_declared = traffic
+                .targets
+                .iter()
+                .any(|(pod, target)| sockets::is_declared(pod, *target));
+            for problem in traffic.problems {
+                // A port that only the image names can be private on purpose, as Caddy's
+                // administration API is.
+                let is_unreachable = is_declared && is_on_loopback(&problem);
+                if is_unreachable || !is_forwarded_anyway(service, port) {
+                    problems.push(problem);
+                }
+            }
+        }
         for mut problem in problems {
             if has_working_port {
                 problem.visit_mut(&mut |link| link.verdict = link.verdict.min(Verdict::Notice));
@@ -151,17 +157,21 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
     Ok(or_healthy(findings, healthy))
 }
 
-/// Whether a problem is only that nothing listens on a port which the Service would forward without declaring it.
-fn is_harmless(service: &Service, port: &ServicePort, problem: &Finding) -> bool {
+/// Returns whether the Service would forward a port without listing it. Nothing needs to listen on
+/// such a port.
+fn is_forwarded_anyway(service: &Service, port: &ServicePort) -> bool {
     has_all_ports(service)
         && port
             .target_port
             .as_ref()
             .is_none_or(|target| *target == IntOrString::Int(port.port))
-        && problem
-            .all()
-            .iter()
-            .all(|link| link.reason != "ListensOnLoopback")
+}
+
+fn is_on_loopback(problem: &Finding) -> bool {
+    problem
+        .all()
+        .iter()
+        .any(|link| link.reason == "ListensOnLoopback")
 }
 
 /// Returns the Service that has a DNS alias in a namespace, if the caller may list its Services.

@@ -173,6 +173,13 @@ fn declared_ports(pod: &Pod) -> Vec<(String, &ContainerPort)> {
     all
 }
 
+/// Returns whether a container of the pod lists this port.
+pub(super) fn is_declared(pod: &Pod, number: u16) -> bool {
+    declared_ports(pod)
+        .iter()
+        .any(|(_, port)| port.container_port == i32::from(number))
+}
+
 fn target_name(service: &Service, index: usize) -> Option<&str> {
     match &ports(service).get(index)?.target_port {
         Some(IntOrString::String(name)) => Some(name),
