@@ -52,6 +52,11 @@ class Laptop:
         """Returns `orlop` in the user's copy of an example."""
         return self.orlop.bind(cwd=self.home / example)
 
+    def published_address(self, example: str, service: str) -> str:
+        """Returns the address of a node that offers the published ports of a service."""
+        balancer = self.orlop("get", f"service/{service}-public", "-n", example, "-o", "json")
+        return balancer.json()["status"]["loadBalancer"]["ingress"][0]["ip"]
+
     def use_server(self, server: Host) -> None:
         name = self.orlop("config", "view", "-o", "jsonpath={.clusters[0].name}").stdout
         url = f"https://{server.public_address}:{API_PORT}"

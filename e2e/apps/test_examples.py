@@ -75,8 +75,9 @@ def test_guestbook(laptop: Laptop) -> None:
     assert before["greeting"] == "Hello, world"
     assert before["migrations"][-1] == "1"
 
-    # A message goes to the published port of one server, and appears on another server.
-    posted = http_request("POST", laptop.servers[1].public_address, 8080, body="hi", timeout=30)
+    # A message goes to the published port of the proxy, and appears at the gateway.
+    address = laptop.published_address("guestbook", "proxy")
+    posted = http_request("POST", address, 8080, body="hi", timeout=30)
     assert posted.status == 202
     messages = [*before["messages"], "hi"]
     assert_becomes(lambda: guestbook.page(server=2)["messages"], messages, timeout=10)
@@ -101,11 +102,11 @@ def test_filedrop(laptop: Laptop) -> None:
     """Volumes, aliases, networks, user names, ulimits and `$` in commands work as in Docker."""
     orlop = laptop.orlop_in("filedrop")
     orlop("deploy", "--wait=ready", timeout=DEPLOY_TIMEOUT)
-    first, second, third = (server.public_address for server in laptop.servers)
+    address = laptop.published_address("filedrop", "public")
 
-    stored = http_request("POST", first, 8082, "/cgi-bin/put?note", body="hello", timeout=30)
+    stored = http_request("POST", address, 8082, "/cgi-bin/put?note", body="hello", timeout=30)
     assert stored == Response(200, "stored note, open files 2048")
-    assert http_get(second, 8082, "/www/files/note", timeout=30) == Response(200, "hello")
+    assert http_get(address, 8082, "/www/files/note", timeout=30) == Response(200, "hello")
 
     connect = ["nc", "-w2", "stats", "9000"]
     orlop("compose", "exec", "-T", "indexer", *connect)
@@ -119,7 +120,7 @@ def test_filedrop(laptop: Laptop) -> None:
         "welcome.txt",
         "uploads: 1",
     ]
-    assert_becomes(lambda: http_get(third, 8082, "/www/index.txt").text.splitlines(), index, 10)
+    assert_becomes(lambda: http_get(address, 8082, "/www/index.txt").text.splitlines(), index, 10)
 
 
 @pytest.mark.timed

@@ -36,10 +36,6 @@ def client_address() -> Iterator[str]:
     run("ip", "address", "delete", f"{address}/32", "dev", "lo")
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="all nodes offer a published port, and replace the client's address to forward it",
-)
 def test_client_address_of_published_port(app: App, client_address: str) -> None:
     """At each address of a published port, the service sees the client's address, as in Docker."""
     app.load_image(images.busybox("proxy:1", cgi_layer("who", PAGE)))
@@ -55,3 +51,8 @@ def test_client_address_of_published_port(app: App, client_address: str) -> None
     curl = run.bind("curl", "--silent", "--show-error", "--fail", "--interface", client_address)
     seen = {entry["ip"]: curl(f"http://{entry['ip']}:18473/cgi-bin/who").stdout for entry in listed}
     assert seen == dict.fromkeys(seen, client_address)
+
+    # Clients know this address, so a new pod must be on the same node.
+    for _ in range(2):
+        app.compose("restart")
+        assert app.cluster.api.get(service)["status"]["loadBalancer"]["ingress"] == listed

@@ -40,6 +40,7 @@ pub(crate) struct ServiceExtension {
     pub port: Option<u16>,
     /// In seconds.
     pub idle: Option<u32>,
+    pub publishes_on_all_nodes: bool,
     pub renews_volumes: bool,
     pub schedule: Option<Schedule>,
 }
@@ -120,6 +121,7 @@ pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExte
             "host",
             "idle",
             "port",
+            "publishOnAllNodes",
             "renewAnonVolumes",
             "schedule",
             "timeZone",
@@ -144,6 +146,9 @@ pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExte
             names::port,
         ),
         idle: duration(cx, &key.at("idle"), 1),
+        publishes_on_all_nodes: scalar(cx, &key.at("publishOnAllNodes"), "true or false", |text| {
+            text.parse().ok()
+        }) == Some(true),
         renews_volumes: scalar(cx, &key.at("renewAnonVolumes"), "true or false", |text| {
             text.parse().ok()
         }) == Some(true),

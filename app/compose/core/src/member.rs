@@ -23,6 +23,9 @@ pub(crate) struct Member<'a> {
     pub http_port: Option<u16>,
     /// Seconds without requests after which it is scaled to zero.
     pub idle: Option<u32>,
+    /// Whether nodes without a pod of the service forward its published ports too. The service then
+    /// sees the address of that node instead of the address of the client.
+    pub publishes_on_all_nodes: bool,
     /// Whether each new pod gets its anonymous volumes from the image.
     pub renews_volumes: bool,
     pub schedule: Option<Schedule>,
@@ -41,6 +44,7 @@ pub(crate) fn members<'a>(
             hosts,
             port,
             idle,
+            publishes_on_all_nodes,
             renews_volumes,
             schedule,
         } = extension::of_service(cx, service);
@@ -51,6 +55,7 @@ pub(crate) fn members<'a>(
             hosts,
             http_port: port,
             idle,
+            publishes_on_all_nodes,
             renews_volumes,
             schedule,
         };

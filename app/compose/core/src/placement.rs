@@ -26,7 +26,7 @@ use crate::workload::{Kind, Workload, Workloads};
 
 /// Label of a pod with claims, whose value is one of them. Pods with the same value are on one node.
 const VOLUME_GROUP: &str = "app.orlop.dev/volume-group";
-const HOSTNAME: &str = "kubernetes.io/hostname";
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 const ARCHITECTURE: &str = "kubernetes.io/arch";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const CHOOSE_NODE: &str = "deploy.placement.constraints: [node.hostname == NAME]";

@@ -144,7 +144,7 @@ fn public_port(
         }
         Some(_) => cx.refuse(
             key,
-            "a port cannot be limited to one address; remove the address to publish it on all nodes, or use \
+            "a port cannot be limited to one address; remove the address to publish it on all addresses, or use \
              127.0.0.1 to keep it inside of the cluster",
         ),
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use api_typed::annotations::{ALL_PORTS, DNS_ALIASES, IDLE_AFTER};
-use api_typed::load_balancer::MAX_PORTS;
+use api_typed::load_balancer::{MAX_PORTS, has_local_policy};
+use api_typed::object::Object as _;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
@@ -11,7 +12,9 @@ use crate::extension::EXTENSION;
 use crate::identity::own_names;
 use crate::ingress::{ingress, path};
 use crate::names::object_name;
+use crate::placement::HOSTNAME;
 use crate::ports::{self, Port, TCP};
+use crate::template::{PREFERRED, Template};
 use crate::workload::{Kind, Workload, Workloads};
 
 const SERVICE: (&str, &str) = ("v1", "Service");
@@ -219,17 +222,75 @@ fn add_load_balancer<'a>(
             format!("a service can publish {MAX_PORTS} ports; for more, use network_mode: host"),
         );
     }
-    if !service_ports.is_empty() {
-        let selector = workload.selector(cx);
-        // Node ports would publish the service on further ports, which the project does not name.
-        let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "selector": selector, "ports": service_ports});
-        cx.add(
-            &key,
-            SERVICE,
-            &name,
-            json!({"metadata": {"labels": selector}, "spec": spec}),
-        );
+    if service_ports.is_empty() {
+        return;
     }
+
+    let is_local = !publishes_on_all_nodes(workload);
+    if is_local && was_on_all_nodes(cx, &name) {
+        let message = "are now open only on the nodes that run the service, so that it sees the \
+                       addresses of its clients; to keep them on all nodes, set \
+                       x-orlop.publishOnAllNodes: true";
+        cx.warn(&key, message);
+    }
+
+    let selector = workload.selector(cx);
+    let spec = json!({
+        "type": "LoadBalancer",
+        // Node ports would publish the service on further ports, which the project does not name.
+        "allocateLoadBalancerNodePorts": false,
+        "externalTrafficPolicy": is_local.then_some("Local"),
+        "selector": selector,
+        "ports": service_ports,
+    });
+    let service = json!({"metadata": {"labels": selector}, "spec": spec});
+    cx.add(&key, SERVICE, &name, service);
+}
+
+fn publishes_on_all_nodes(workload: &Workload<'_, '_>) -> bool {
+    workload
+        .members
+        .iter()
+        .any(|member| member.publishes_on_all_nodes)
+}
+
+/// Returns whether the App has a load balancer with this name that all nodes serve.
+fn was_on_all_nodes(cx: &Context<'_>, name: &str) -> bool {
+    cx.inputs.cluster.services.iter().any(|service| {
+        service.namespace() == cx.options.namespace
+            && service.name() == name
+            && !has_local_policy(service)
+    })
+}
+
+/// Lets new pods prefer the nodes of the pods that they replace, if the workload publishes ports.
+/// Clients know the addresses of these nodes, so a release should not move the ports elsewhere.
+pub(crate) fn stay_on_published_nodes(
+    cx: &Context<'_>,
+    workload: &Workload<'_, '_>,
+    template: &mut Template,
+) {
+    let publishes = workload
+        .members
+        .iter()
+        .any(|member| !member.ports.published.is_empty());
+    // Volumes keep a service on its node anyway.
+    let has_claims = !template.claims.is_empty() || !template.anonymous.is_empty();
+    if !publishes
+        || has_claims
+        || publishes_on_all_nodes(workload)
+        || workload.kind != Kind::Deployment
+    {
+        return;
+    }
+
+    let earlier_pods = json!({
+        "labelSelector": {"matchLabels": workload.selector(cx)},
+        "mismatchLabelKeys": ["pod-template-hash"],
+        "topologyKey": HOSTNAME,
+    });
+    let preference = json!({"weight": 100, "podAffinityTerm": earlier_pods});
+    template.push(&["affinity", "podAffinity", PREFERRED], preference);
 }
 
 fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: Option<&str>) {

@@ -107,6 +107,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     for (name, workload) in &workloads {
         let mut template = pod::template(cx, &storage, &members, workload);
         networks::attach(cx, workload, &mut template);
+        services::stay_on_published_nodes(cx, workload, &mut template);
         health::await_ports(cx, workload, extension.progress_deadline, &mut template);
         templates.insert(name, template);
     }
