@@ -87,7 +87,7 @@ async fn run_probe(
         // An error counts as a failure: the wait ends after enough failures, but `Unknown` results
         // would prolong it forever.
         return match listening_sockets(node, pod).await {
-            Ok(open) => sockets::probe_ports(&open, &awaited.ports),
+            Ok(open) => sockets::probe_ports(&open, &awaited),
             Err(error) => ProbeResult::Failure(error.to_string()),
         };
     };

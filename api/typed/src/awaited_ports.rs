@@ -8,13 +8,16 @@ use crate::object::Object as _;
 /// Annotation of a pod: [`AwaitedPorts`] as JSON. It applies to the first container, if that has no startup probe.
 pub const AWAITED_PORTS: &str = "app.orlop.dev/awaited-ports";
 
-/// Ports of which one is open when a container has started.
+/// Ports that a starting container is expected to open.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AwaitedPorts {
     /// TCP ports.
     pub ports: Vec<u16>,
     /// Time after which the container has started without them.
     pub seconds: i32,
+    /// Whether all these ports must be open. Otherwise one port is enough.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all: bool,
 }
 
 impl AwaitedPorts {

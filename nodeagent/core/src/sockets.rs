@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api_typed::awaited_ports::AwaitedPorts;
 use api_typed::observation::ListeningSocket;
 
 use crate::probe_worker::ProbeResult;
@@ -64,16 +65,24 @@ pub fn listening(
     Ok(sockets)
 }
 
-/// Returns whether other pods can reach one of these TCP ports. A warning means that they can reach
+/// Returns whether other pods can reach the awaited ports. A warning means that they can reach
 /// only another port.
-pub fn probe_ports(sockets: &[ListeningSocket], ports: &[u16]) -> ProbeResult {
+pub fn probe_ports(sockets: &[ListeningSocket], awaited: &AwaitedPorts) -> ProbeResult {
     // Databases listen on the loopback address while they initialize their files.
     let reachable = || {
         sockets
             .iter()
             .filter(|socket| !socket.address.is_loopback())
     };
-    if reachable().any(|socket| socket.protocol == "TCP" && ports.contains(&socket.port)) {
+    let is_open =
+        |port: u16| reachable().any(|socket| socket.protocol == "TCP" && socket.port == port);
+
+    if awaited.all {
+        match awaited.ports.iter().find(|port| !is_open(**port)) {
+            Some(port) => ProbeResult::Failure(format!("port {port} is not open")),
+            None => ProbeResult::Success,
+        }
+    } else if awaited.ports.iter().any(|port| is_open(*port)) {
         ProbeResult::Success
     } else if reachable().next().is_some() {
         ProbeResult::Warning("only other ports are open".to_owned())
@@ -129,6 +138,26 @@ mod tests {
     }
 
     #[test]
+    fn one_published_port_does_not_stand_for_the_others() {
+        let sockets = [22, 3000].map(|port| ListeningSocket {
+            protocol: "TCP".into(),
+            address: "0.0.0.0".parse().unwrap(),
+            port,
+        });
+        let awaited = AwaitedPorts {
+            ports: vec![22, 3000],
+            seconds: 60,
+            all: true,
+        };
+
+        assert_eq!(
+            probe_ports(&sockets[..1], &awaited),
+            ProbeResult::Failure("port 3000 is not open".into())
+        );
+        assert_eq!(probe_ports(&sockets, &awaited), ProbeResult::Success);
+    }
+
+    #[test]
     fn awaited_port_counts_only_if_other_pods_can_reach_it() {
         let probe = |protocol: &str, address: &str, port: u16| {
             let socket = ListeningSocket {
@@ -136,7 +165,12 @@ mod tests {
                 address: address.parse().unwrap(),
                 port,
             };
-            probe_ports(&[socket], &[80, 443])
+            let awaited = AwaitedPorts {
+                ports: vec![80, 443],
+                seconds: 60,
+                all: false,
+            };
+            probe_ports(&[socket], &awaited)
         };
         assert_eq!(probe("TCP", "::", 443), ProbeResult::Success);
         assert!(matches!(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api_typed::annotations::{ALL_PORTS, DNS_ALIASES, IDLE_AFTER};
+use api_typed::awaited_ports::AWAITED_PORTS;
 use api_typed::load_balancer::{MAX_PORTS, has_local_policy};
 use api_typed::object::Object as _;
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use crate::extension::EXTENSION;
 use crate::identity::own_names;
 use crate::ingress::{ingress, path};
 use crate::names::object_name;
-use crate::placement::HOSTNAME;
+use crate::placement::{HOSTNAME, Templates};
 use crate::ports::{self, Port, TCP};
 use crate::template::{PREFERRED, Template};
 use crate::workload::{Kind, Workload, Workloads};
@@ -24,7 +25,12 @@ const PLACEHOLDER_PORT: u16 = 65535;
 const MAX_ALIASES: usize = 64;
 
 /// Adds the Services and Ingresses.
-pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, issuer: Option<&str>) {
+pub(crate) fn add<'a>(
+    cx: &mut Context<'a>,
+    workloads: &Workloads<'_, 'a>,
+    templates: &Templates<'a>,
+    issuer: Option<&str>,
+) {
     let has_hosts = workloads
         .values()
         .flat_map(|it| &it.members)
@@ -35,7 +41,7 @@ pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, issue
         .iter()
         .map(|(main, it)| (it.name.clone(), *main))
         .collect();
-    for workload in workloads.values() {
+    for (name, workload) in workloads {
         let serves = workload
             .members
             .iter()
@@ -44,7 +50,9 @@ pub(crate) fn add<'a>(cx: &mut Context<'a>, workloads: &Workloads<'_, 'a>, issue
         if workload.network_mode() != "none" && (serves || !ends) {
             add_cluster_ip(cx, workload, &mut owners);
         }
-        add_load_balancer(cx, workload, has_hosts, &mut publishers);
+        if let Some(template) = templates.get(name) {
+            add_load_balancer(cx, workload, template, has_hosts, &mut publishers);
+        }
         add_ingresses(cx, workload, issuer);
     }
     cx.requirements.uses_node_ports = has_hosts || !publishers.is_empty();
@@ -176,6 +184,7 @@ fn aliases<'a>(
 fn add_load_balancer<'a>(
     cx: &mut Context<'a>,
     workload: &Workload<'_, 'a>,
+    template: &Template,
     has_hosts: bool,
     publishers: &mut BTreeMap<Port, String>,
 ) {
@@ -234,12 +243,20 @@ fn add_load_balancer<'a>(
         cx.warn(&key, message);
     }
 
+    // While the only pod waits for a port that it may never open, its other ports must work.
+    let has_one_pod = workload.main.service.replicas() == 1
+        && workload.update_order() != Some("start-first")
+        && (template.is_exclusive || !template.anonymous.is_empty());
+    let serves_early =
+        has_one_pod && service_ports.len() > 1 && template.annotations.contains_key(AWAITED_PORTS);
+
     let selector = workload.selector(cx);
     let spec = json!({
         "type": "LoadBalancer",
         // Node ports would publish the service on further ports, which the project does not name.
         "allocateLoadBalancerNodePorts": false,
         "externalTrafficPolicy": is_local.then_some("Local"),
+        "publishNotReadyAddresses": serves_early.then_some(true),
         "selector": selector,
         "ports": service_ports,
     });

@@ -116,6 +116,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     services::add(
         cx,
         &workloads,
+        &templates,
         options.issuer.as_deref().or(extension.issuer.as_deref()),
     );
     rollout::add(cx, &workloads, templates);

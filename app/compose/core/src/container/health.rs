@@ -1,6 +1,5 @@
 //! Probes. There is no liveness probe, because Docker does not restart an unhealthy container.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api_typed::app::RolloutPolicy;
@@ -17,10 +16,12 @@ use crate::workload::{Kind, Workload};
 /// Docker's default interval and timeout.
 const DEFAULT_DURATION: Duration = Duration::from_secs(30);
 const DEFAULT_RETRIES: u64 = 3;
-/// Seconds to wait for the ports of a service that declares some, or that others depend on.
-const SERVER_WAIT: i64 = 120;
-/// Seconds to wait for the ports of any other service, which can be a worker with the image of a server.
-const WORKER_WAIT: i64 = 10;
+/// Seconds to wait for the published ports of a service.
+const PUBLISHED_WAIT: i64 = 60;
+/// Seconds to wait for an exposed port of a service that declares ports, or that others depend on.
+const DECLARED_WAIT: i64 = 120;
+/// Seconds to wait for a port that only the image names. Many services never open that port.
+const IMAGE_WAIT: i64 = 10;
 
 /// The healthcheck of a service, completed with that of its image. Durations are in seconds.
 pub(crate) struct Healthcheck {
@@ -38,7 +39,7 @@ pub(crate) fn is_disabled(member: &Member<'_>) -> bool {
     healthcheck.is_some_and(|it| it.disable || it.test.first().is_some_and(|it| it == "NONE"))
 }
 
-/// Returns the startup probe and the readiness probe.
+/// Returns the startup probe and the readiness probe: the healthcheck, or else the routed port.
 pub(super) fn probes(member: &Member<'_>, kind: Kind) -> Option<(Value, Value)> {
     let probe = |handler: &Value, period: i32, timeout: i32, failures: i32| {
         let mut probe = json!({"periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures});
@@ -55,20 +56,19 @@ pub(super) fn probes(member: &Member<'_>, kind: Kind) -> Option<(Value, Value)> 
             probe(&handler, check.interval, check.timeout, check.retries),
         ));
     }
-    // Without a probe, an update would send requests to a pod that does not listen yet. Of several published ports, some
-    // may never be opened.
-    let targets = member.ports.published_targets();
-    let port = member
-        .http_port
-        .or(targets.first().copied().filter(|_| targets.len() == 1));
-    let port = port.filter(|_| !is_disabled(member) && !matches!(kind, Kind::Job { .. }))?;
+    // Without a probe, an update would send requests to a pod that does not listen yet.
+    let port = member.http_port?;
+    if is_disabled(member) {
+        return None;
+    }
     Some((
         probe(&json!({"tcpSocket": {"port": port}}), 1, 1, i32::MAX),
         Value::Null,
     ))
 }
 
-/// Lets a pod without probes wait for one of its ports. It may never open any, so the wait ends well before `deadline`.
+/// Lets a pod without probes wait for all its published ports, or else for one exposed port.
+/// The program may never open them, so the wait ends well before `deadline`.
 pub(crate) fn await_ports(
     cx: &Context<'_>,
     workload: &Workload<'_, '_>,
@@ -76,11 +76,16 @@ pub(crate) fn await_ports(
     template: &mut Template,
 ) {
     let Member { service, ports, .. } = workload.main;
-    let known = ports.declared.keys().chain(&ports.exposed);
-    let numbers: BTreeSet<u16> = known
-        .filter(|port| port.1 == TCP)
-        .map(|port| port.0)
-        .collect();
+    let mut numbers = ports.published_targets();
+    let is_published = !numbers.is_empty();
+    if !is_published {
+        for &(number, protocol) in ports.declared.keys().chain(&ports.exposed) {
+            if protocol == TCP {
+                numbers.insert(number);
+            }
+        }
+    }
+
     let is_probed = probes(workload.main, workload.kind).is_some() || is_disabled(workload.main);
     let is_job = matches!(workload.kind, Kind::Job { .. });
     if numbers.is_empty()
@@ -96,10 +101,12 @@ pub(crate) fn await_ports(
         .services
         .values()
         .any(|other| other.depends_on.contains_key(&service.name));
-    let wanted = if has_dependents || !ports.declared.is_empty() {
-        SERVER_WAIT
+    let wanted = if is_published {
+        PUBLISHED_WAIT
+    } else if has_dependents || !ports.declared.is_empty() {
+        DECLARED_WAIT
     } else {
-        WORKER_WAIT
+        IMAGE_WAIT
     };
     // Replicas can be replaced one after the other.
     let deadline = deadline.unwrap_or(RolloutPolicy::default().progress_deadline_seconds);
@@ -108,6 +115,7 @@ pub(crate) fn await_ports(
     let awaited = AwaitedPorts {
         ports: numbers.into_iter().collect(),
         seconds: available.clamp(1, wanted) as i32,
+        all: is_published,
     };
     template
         .annotations
