@@ -63,6 +63,7 @@ PROBES: dict[str, Callable[[], bool]] = {
     "busybox-static": _has_static_busybox,
     "libfaketime": lambda: bool(faketime_libraries()),
     # The results of scripts in e2e/clients.
+    "clients/prepare-earlier-orlop": lambda: (clients_directory() / "earlier-orlop/orlop").exists(),
     "clients/prepare-apps": lambda: (clients_directory() / "apps/base.tar").exists(),
     "clients/prepare-guest": lambda: any(clients_directory().glob("guest/*/root.img")),
     # Paths of test programs that run in the guest; see vm/README.md.

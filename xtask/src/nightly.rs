@@ -510,6 +510,7 @@ fn images() -> Result<()> {
 
 fn apps() -> Result<()> {
     execute(&mut script("e2e/clients/prepare-apps"))?;
+    execute(&mut script("e2e/clients/prepare-earlier-orlop"))?;
     execute(&mut pytest("apps")?)
 }
 
