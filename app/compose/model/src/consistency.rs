@@ -1,4 +1,5 @@
-//! Checks of the rules that concern several keys, and of the references between the parts of a project.
+//! Checks of the rules that concern several keys, and of the references between the parts of a
+//! project.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +7,8 @@ use crate::defaults::DEVICE_REQUESTS;
 use crate::error::{Diagnostic, Result, suggest};
 use crate::node::Node;
 
-/// The references of a service: the top-level section, the key of the service, and the noun for an entry.
+/// The references of a service: the top-level section, the key of the service, and the noun for an
+/// entry.
 const REFERENCES: [(&str, &[&str], &str); 6] = [
     ("networks", &["networks"], "network"),
     ("volumes", &["volumes"], "volume"),
@@ -85,6 +87,7 @@ pub(crate) fn check_definitions(root: &mut Node) -> Result<()> {
             return Err(Diagnostic::at(node, message));
         }
     }
+
     for (section, keys) in [
         ("secrets", &["file", "environment"][..]),
         ("configs", &["file", "environment", "content"]),
@@ -98,6 +101,7 @@ pub(crate) fn check_definitions(root: &mut Node) -> Result<()> {
             }
         }
     }
+
     for pattern in DEVICE_REQUESTS {
         for request in root.select(&format!("services.*.{pattern}")) {
             if request.get("count").is_some() && request.get("device_ids").is_some() {
@@ -136,6 +140,7 @@ fn check_references(root: &Node, service: &Node, disabled: &BTreeSet<String>) ->
         let remedy = suggest(name, known, &format!("add it to the top-level `{section}`"));
         Diagnostic::at(node, format!("the {noun} {name:?} is not defined{remedy}"))
     };
+
     for Reference {
         section,
         name,
@@ -146,6 +151,7 @@ fn check_references(root: &Node, service: &Node, disabled: &BTreeSet<String>) ->
         root.find(&[section, name])
             .ok_or_else(|| undefined(section, noun, name, node))?;
     }
+
     for (name, dependency) in entries(service, "depends_on") {
         if !disabled.contains(name) {
             root.find(&["services", name])
@@ -171,6 +177,7 @@ fn check_build(root: &Node, service: &Node) -> Result<()> {
             ))
         };
     };
+
     exclusive(build, "dockerfile", "dockerfile_inline")?;
     for (_, context) in entries(build, "additional_contexts") {
         if let Some(name) = context
@@ -182,6 +189,7 @@ fn check_build(root: &Node, service: &Node) -> Result<()> {
             return Err(Diagnostic::at(context, message));
         }
     }
+
     match (service.get("platform"), items(build, &["platforms"])) {
         (Some(platform), platforms @ [_, ..]) if !platforms.contains(platform) => {
             Err(Diagnostic::at(
@@ -213,8 +221,10 @@ fn check_keys(service: &Node) -> Result<()> {
             "`healthcheck.test` must start with CMD, CMD-SHELL or NONE",
         ));
     }
+
     for (key, path) in ALIASES {
-        // Like Compose, this also rejects a key that is missing in an existing `limits` or `reservations`.
+        // Like Compose, this also rejects a key that is missing in an existing `limits` or
+        // `reservations`.
         if let Some(node) = service.get(key)
             && service.find(&path[..path.len() - 1]).is_some()
             && service.find(path) != Some(node)
@@ -223,6 +233,7 @@ fn check_keys(service: &Node) -> Result<()> {
             return Err(Diagnostic::at(node, message));
         }
     }
+
     let replicas = service
         .get("scale")
         .or(service.find(&["deploy", "replicas"]));
@@ -234,6 +245,7 @@ fn check_keys(service: &Node) -> Result<()> {
             "several replicas cannot have one `container_name`; remove it",
         ));
     }
+
     for watch in items(service, &["develop", "watch"]) {
         if watch.get("target").is_none() && watch.text("action").starts_with("sync") {
             let message = "an item of `develop.watch` that syncs needs a `target`; add it";
@@ -246,13 +258,13 @@ fn check_keys(service: &Node) -> Result<()> {
 fn check_mounts(service: &Node) -> Result<()> {
     let tmpfs = items(service, &["tmpfs"])
         .iter()
-        .filter_map(|it| Some((it.as_str()?.split(':').next()?, it)));
+        .filter_map(|item| Some((item.as_str()?.split(':').next()?, item)));
+    let volumes = items(service, &["volumes"])
+        .iter()
+        .map(|item| (item.text("target"), item));
+
     let mut targets = BTreeMap::new();
-    for (target, node) in tmpfs.chain(
-        items(service, &["volumes"])
-            .iter()
-            .map(|it| (it.text("target"), it)),
-    ) {
+    for (target, node) in tmpfs.chain(volumes) {
         if let Some(other) = targets.insert(target, &node.location) {
             let message = format!("{target} is already mounted at {other}; remove one mount");
             return Err(Diagnostic::at(node, message));
@@ -261,13 +273,15 @@ fn check_mounts(service: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Searches the dependencies depth first, without recursion, because a chain can be as long as the file.
+/// Searches the dependencies depth first, without recursion, because a chain can be as long as the
+/// file.
 fn check_cycles(root: &Node) -> Result<()> {
     let dependencies = |name| {
         root.find(&["services", name, "depends_on"])
             .into_iter()
             .flat_map(Node::entries)
     };
+
     // A service is true here while it is on the stack.
     let mut visited = BTreeMap::new();
     for (start, _) in entries(root, "services") {
@@ -284,8 +298,8 @@ fn check_cycles(root: &Node) -> Result<()> {
                     let cycle = Vec::from_iter(
                         stack
                             .iter()
-                            .map(|it| it.0)
-                            .skip_while(|it| *it != name)
+                            .map(|(service, _)| *service)
+                            .skip_while(|service| *service != name)
                             .chain([name]),
                     );
                     let message = format!(

@@ -9,7 +9,8 @@ use crate::error::{Diagnostic, Result};
 use crate::node::Location;
 use crate::options::{Files, MAX_FILE_SIZE, Options};
 
-/// Maximum memory for all values, in bytes. Aliases, variables, `extends` and `include` can each double a project.
+/// Maximum memory for all values, in bytes. Aliases, variables, `extends` and `include` can each
+/// double a project.
 const MAX_PROJECT_SIZE: usize = 128 << 20;
 
 /// Maximum nesting of YAML values, of variables, of `extends` and of `include`.
@@ -34,7 +35,8 @@ pub(crate) struct Context<'a> {
     size: usize,
 }
 
-/// Returns `path` from `directory`, without `.` and `..`. Like Compose, it does not follow symbolic links.
+/// Returns `path` from `directory`, without `.` and `..`. Like Compose, it does not follow symbolic
+/// links.
 pub(crate) fn join(directory: &Path, path: impl AsRef<Path>) -> PathBuf {
     let mut joined = PathBuf::new();
     for component in directory.join(path).components() {
@@ -54,14 +56,13 @@ pub(crate) fn parent(file: &Path) -> PathBuf {
 
 impl<'a> Context<'a> {
     pub fn new(options: &'a Options, files: &'a dyn Files) -> Self {
-        let (contents, warnings, unset_variables, elsewhere) = Default::default();
         Self {
             options,
             files,
-            contents,
-            warnings,
-            unset_variables,
-            elsewhere,
+            contents: BTreeMap::new(),
+            warnings: BTreeSet::new(),
+            unset_variables: BTreeSet::new(),
+            elsewhere: BTreeSet::new(),
             hides_names: false,
             size: 0,
         }
@@ -73,6 +74,7 @@ impl<'a> Context<'a> {
         if self.size <= MAX_PROJECT_SIZE {
             return Ok(());
         }
+
         let message = format!(
             "the project expands to more than {} MiB; use fewer aliases, variables, port ranges or included files",
             MAX_PROJECT_SIZE >> 20
@@ -84,14 +86,12 @@ impl<'a> Context<'a> {
         self.warnings.insert(Diagnostic::new(location, message));
     }
 
-    /// Replaces local values by those of the cluster, and warns of each that differs.
+    /// Replaces local values by the cluster's values, and warns of each value that differs.
     pub fn apply_overrides(&mut self, local: &mut Variables) {
         let options = self.options;
         for (name, value) in local {
-            if let Some(stored) = options
-                .overrides
-                .get(name)
-                .filter(|stored| **stored != *value)
+            if let Some(stored) = options.overrides.get(name)
+                && *stored != *value
             {
                 value.clone_from(stored);
                 let message = format!(
@@ -135,6 +135,7 @@ impl<'a> Context<'a> {
                 Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
                 Err(cause) => return Err(error(&cause.to_string())),
             };
+
             if bytes.len() > MAX_FILE_SIZE {
                 return Err(error(&format!(
                     "it is larger than {} MiB; split it",

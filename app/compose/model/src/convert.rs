@@ -1,4 +1,5 @@
-//! Checks the keys and types of one document, and converts its values to their long, normalized form.
+//! Checks the keys and types of one document, and converts its values to their long, normalized
+//! form.
 
 use formats::units::{format_duration, parse_compose_duration};
 
@@ -37,17 +38,18 @@ pub(crate) fn convert(
         )
         | (Type::NumberOr(inner), Value::Map(_)) => convert(origin, node, inner, path),
         (Type::List(item, _), Value::List(items)) => {
-            let mut items = items.iter_mut().enumerate();
-            items.try_for_each(|(index, node)| {
-                convert(origin, node, item, &format!("{path}[{index}]"))
-            })
+            for (index, node) in items.iter_mut().enumerate() {
+                convert(origin, node, item, &format!("{path}[{index}]"))?;
+            }
+            Ok(())
         }
         (Type::Map(_) | Type::Pairs(_) | Type::Object(_), Value::Map(entries)) => {
             for (key, node) in entries {
                 let child = match expected {
                     Type::Pairs(_) => &Type::Scalar,
                     Type::Object(fields)
-                        if !key.starts_with("x-") && fields.iter().all(|it| it.0 != key) =>
+                        if !key.starts_with("x-")
+                            && fields.iter().all(|(field, _)| *field != key) =>
                     {
                         let known = fields.iter().map(|field| field.0);
                         let remedy = suggest(key, known, "remove it, or check its indentation");
@@ -68,7 +70,8 @@ pub(crate) fn convert(
     }
 }
 
-/// Returns the normalized value of a scalar. Strings are parsed, because variables only give strings.
+/// Returns the normalized value of a scalar. Strings are parsed, because variables only give
+/// strings.
 fn scalar(node: &Node, expected: &Type) -> Option<Value> {
     let text = node.scalar_text()?;
     let whole = || match node.value {
@@ -92,7 +95,7 @@ fn scalar(node: &Node, expected: &Type) -> Option<Value> {
         Type::Float => text
             .parse::<f32>()
             .ok()
-            .filter(|it| it.is_finite())?
+            .filter(|number| number.is_finite())?
             .to_string()
             .parse::<f64>()
             .ok()?
@@ -129,6 +132,7 @@ pub(crate) fn mismatch(node: &Node, expected: &Type) -> Diagnostic {
         Type::List(..) => "a list".into(),
         Type::Map(_) | Type::Pairs(_) | Type::Object(_) => "a mapping".into(),
     };
+
     let found = match &node.value {
         Value::Null => {
             return Diagnostic::at(node, format!("has no value; write {wanted}, or remove it"));

@@ -1,4 +1,5 @@
-//! What Coolify's templates have beyond Compose: variables that are generated, undeclared volumes, and three keys.
+//! What Coolify's templates have beyond Compose: variables that are generated, undeclared volumes,
+//! and three keys.
 
 use std::collections::BTreeSet;
 
@@ -28,9 +29,10 @@ pub fn split_generated(name: &str) -> Option<(&str, &str)> {
         .filter(|(sort, _)| SORTS.contains(sort))
 }
 
-/// Returns the names of generated variables in the files that were read, except where they have a default.
+/// Returns the names of generated variables in the files that were read, except where they have a
+/// default.
 pub(crate) fn generated_names(cx: &Context<'_>) -> BTreeSet<String> {
-    let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '_';
+    let is_separator = |character: char| !character.is_ascii_alphanumeric() && character != '_';
     let mut found = BTreeSet::new();
     for text in cx.contents.values() {
         let mut rest: &str = text;
@@ -38,7 +40,8 @@ pub(crate) fn generated_names(cx: &Context<'_>) -> BTreeSet<String> {
             let word = &rest[start..];
             let (name, after) = word.split_at(word.find(is_separator).unwrap_or(word.len()));
             let default = after.strip_prefix(":-").or(after.strip_prefix('-'));
-            if split_generated(name).is_some() && default.is_none_or(|it| it.starts_with('}')) {
+            if split_generated(name).is_some() && default.is_none_or(|value| value.starts_with('}'))
+            {
                 found.insert(name.to_owned());
             }
             rest = after;
@@ -47,7 +50,8 @@ pub(crate) fn generated_names(cx: &Context<'_>) -> BTreeSet<String> {
     found
 }
 
-/// Removes `exclude_from_hc` and `is_directory` from a document, and turns each mount with `content` into a config.
+/// Removes `exclude_from_hc` and `is_directory` from a document, and turns each mount with
+/// `content` into a config.
 pub(crate) fn convert_keys(root: &mut Node) {
     let mut configs = Map::new();
     for (name, service) in root
@@ -71,7 +75,7 @@ pub(crate) fn convert_keys(root: &mut Node) {
                 return true;
             };
 
-            // The content is often a script, whose variables are those of the container.
+            // The content is often a script, which uses the variables of the container.
             let source = format!("{name}-file-{}", files.len());
             let mut config = mount.with(Value::Null);
             config.set(
@@ -101,9 +105,9 @@ pub(crate) fn convert_keys(root: &mut Node) {
 
     for (name, config) in configs {
         root.set_default("configs", Map::new());
-        root.select("configs")
-            .into_iter()
-            .for_each(|all| all.insert(&name, config.clone()));
+        for all in root.select("configs") {
+            all.insert(&name, config.clone());
+        }
     }
 }
 
@@ -115,13 +119,13 @@ pub(crate) fn declare_volumes(cx: &Context<'_>, root: &mut Node) {
 
     let used = entries(root, "services").flat_map(|(_, service)| references(service));
     let names = Vec::from_iter(
-        used.filter(|it| it.section == "volumes")
-            .map(|it| it.name.to_owned()),
+        used.filter(|reference| reference.section == "volumes")
+            .map(|reference| reference.name.to_owned()),
     );
     for name in names {
         root.set_default("volumes", Map::new());
-        root.select("volumes")
-            .into_iter()
-            .for_each(|all| all.set_default(&name, Map::new()));
+        for all in root.select("volumes") {
+            all.set_default(&name, Map::new());
+        }
     }
 }

@@ -11,7 +11,8 @@ use crate::syntax::started;
 /// Patterns of the requests for devices of a service.
 pub(crate) const DEVICE_REQUESTS: [&str; 2] = ["gpus.*", "deploy.resources.reservations.devices.*"];
 
-/// Adds the defaults that depend on the directory and the variables of the project, which may be an included one.
+/// Adds the defaults that depend on the directory and the variables of the project, which may be an
+/// included one.
 pub(crate) fn add_local(
     cx: &mut Context<'_>,
     root: &mut Node,
@@ -28,6 +29,7 @@ pub(crate) fn add_local(
     {
         node.template = Some("".into());
     }
+
     let mut value_of = |name: &str, at: &Node| {
         if at.template.is_none() && !name.is_empty() {
             cx.elsewhere.insert(name.to_owned());
@@ -43,6 +45,7 @@ pub(crate) fn add_local(
             }
         }
     }
+
     for pattern in ["secrets.*", "configs.*"] {
         for object in root.select(pattern) {
             let content = match object.get("content") {
@@ -61,15 +64,17 @@ pub(crate) fn add_local(
 pub(crate) fn add(root: &mut Node, project: &str) {
     root.set("name", project);
     root.set_default("services", Map::new());
-    root.select("services.*")
-        .into_iter()
-        .for_each(add_to_service);
+    for service in root.select("services.*") {
+        add_to_service(service);
+    }
+
     if !root.select("services.*.networks.default").is_empty() {
         root.set_default("networks", Map::new());
-        root.select("networks")
-            .into_iter()
-            .for_each(|networks| networks.set_default("default", Value::Null));
+        for networks in root.select("networks") {
+            networks.set_default("default", Value::Null);
+        }
     }
+
     for section in ["networks", "volumes", "secrets", "configs"] {
         for (key, entry) in root
             .get_mut(section)
@@ -84,9 +89,10 @@ pub(crate) fn add(root: &mut Node, project: &str) {
             entry.set_default("name", name);
         }
     }
-    root.select("networks.*")
-        .into_iter()
-        .for_each(|network| network.set_default("ipam", Map::new()));
+
+    for network in root.select("networks.*") {
+        network.set_default("ipam", Map::new());
+    }
 }
 
 fn add_to_service(service: &mut Node) {
@@ -99,16 +105,17 @@ fn add_to_service(service: &mut Node) {
             Map::from([("default".to_owned(), service.with(Value::Null))]),
         );
     }
+
     if let Some(build) = service
         .get_mut("build")
         .filter(|build| build.get("dockerfile_inline").is_none())
     {
         build.set_default("dockerfile", "Dockerfile");
     }
-    service
-        .select("build.args")
-        .into_iter()
-        .for_each(|args| args.retain(|_, value| !value.is_null()));
+    for args in service.select("build.args") {
+        args.retain(|_, value| !value.is_null());
+    }
+
     for secret in service.select("secrets.*") {
         secret.set_default("target", format!("/run/secrets/{}", secret.text("source")));
     }
@@ -116,26 +123,26 @@ fn add_to_service(service: &mut Node) {
         port.set_default("protocol", "tcp");
         port.set_default("mode", "ingress");
     }
+
     for pattern in DEVICE_REQUESTS {
-        let requests = service
-            .select(pattern)
-            .into_iter()
-            .filter(|it| it.get("device_ids").is_none());
-        requests.for_each(|request| request.set_default("count", -1));
+        for request in service.select(pattern) {
+            if request.get("device_ids").is_none() {
+                request.set_default("count", -1);
+            }
+        }
     }
-    for bind in service
-        .select("volumes.*.bind")
-        .into_iter()
-        .filter(|bind| bind.is_true("create_host_path"))
-    {
-        bind.remove("create_host_path");
+
+    for bind in service.select("volumes.*.bind") {
+        if bind.is_true("create_host_path") {
+            bind.remove("create_host_path");
+        }
     }
     if let Some(image) = service.get("image").map(|image| image.value.clone()) {
-        service
-            .select("pre_start.*")
-            .into_iter()
-            .for_each(|hook| hook.set_default("image", image.clone()));
+        for hook in service.select("pre_start.*") {
+            hook.set_default("image", image.clone());
+        }
     }
+
     for pattern in ["dns", "extra_hosts", "build.extra_hosts"] {
         for list in service.select(pattern) {
             let Value::List(items) = &mut list.value else {
@@ -147,6 +154,7 @@ fn add_to_service(service: &mut Node) {
             }
         }
     }
+
     if let Some(scale) = service.get("scale").map(|scale| scale.value.clone())
         && let Some(deploy) = service.get_mut("deploy").filter(|deploy| !deploy.is_null())
     {
@@ -162,9 +170,10 @@ fn add_dependencies(service: &mut Node) {
             .get(key)
             .into_iter()
             .flat_map(Node::items)
-            .filter_map(|it| Some((it.as_str()?, it)))
+            .filter_map(|item| Some((item.as_str()?, item)))
     };
     let name_of = |text: &str| text.split(':').next().unwrap_or_default().to_owned();
+
     let mut implied =
         Vec::from_iter(items("links").map(|(link, item)| (name_of(link), started(item), true)));
     for node in ["network_mode", "ipc", "pid", "uts"]
@@ -176,6 +185,7 @@ fn add_dependencies(service: &mut Node) {
     }
     let volumes_from = items("volumes_from").filter(|(text, _)| !text.starts_with("container:"));
     implied.extend(volumes_from.map(|(text, item)| (name_of(text), started(item), false)));
+
     service.set_default("depends_on", Map::new());
     let Some(dependencies) = service.get_mut("depends_on") else {
         return;
@@ -186,25 +196,25 @@ fn add_dependencies(service: &mut Node) {
             dependencies.insert(&name, dependency);
         }
     }
-    dependencies
-        .children_mut()
-        .into_iter()
-        .for_each(|dependency| dependency.set_default("required", true));
+    for dependency in dependencies.children_mut() {
+        dependency.set_default("required", true);
+    }
 }
 
 /// Removes the keys whose value means the same as none, such as `privileged: false`.
 pub(crate) fn remove_empty(node: &mut Node, expected: &Type) {
     match expected.innermost() {
         Type::List(item, _) | Type::Map(item) => {
-            node.children_mut()
-                .into_iter()
-                .for_each(|child| remove_empty(child, item));
+            for child in node.children_mut() {
+                remove_empty(child, item);
+            }
         }
         Type::Pairs(Nulls::Empty) => {
-            node.children_mut()
-                .into_iter()
-                .filter(|it| it.is_null())
-                .for_each(|it| it.value = "".into());
+            for child in node.children_mut() {
+                if child.is_null() {
+                    child.value = "".into();
+                }
+            }
         }
         Type::Object(_) => node.retain(|key, child| {
             remove_empty(child, expected.child(key));

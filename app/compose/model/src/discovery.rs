@@ -45,8 +45,9 @@ pub(crate) fn discover(cx: &mut Context<'_>) -> Result<Discovered> {
         None => files
             .iter()
             .find(|file| *file != Path::new("-"))
-            .map_or_else(|| current.clone(), |it| parent(it)),
+            .map_or_else(|| current.clone(), |file| parent(file)),
     };
+
     let mut files = Vec::from_iter(options.files.iter().map(|file| absolute(file)));
     let mut variables = options.environment.clone();
     cx.apply_overrides(&mut variables);
@@ -74,6 +75,7 @@ pub(crate) fn discover(cx: &mut Context<'_>) -> Result<Discovered> {
             None => search(cx, &start),
         };
     }
+
     let directory = directory_of(&files);
     if directory != start {
         add_env_files(cx, &directory, &mut variables)?;
@@ -103,6 +105,7 @@ fn add_env_files(cx: &mut Context<'_>, directory: &Path, variables: &mut Variabl
     {
         files = dotenv::default_files(cx, directory);
     }
+
     let files = Vec::from_iter(
         files
             .iter()
@@ -142,7 +145,8 @@ fn first_existing(cx: &mut Context<'_>, directory: &Path, names: [&str; 4]) -> O
 }
 
 impl Discovered {
-    /// Returns `--project-name`, or else `COMPOSE_PROJECT_NAME`, the last `name` in the files, or the directory's name.
+    /// Returns `--project-name`, or else `COMPOSE_PROJECT_NAME`, the last `name` in the files, or
+    /// the directory's name.
     pub fn name(&self, cx: &mut Context<'_>) -> Result<String> {
         let given = [
             cx.options.project_name.as_ref(),
@@ -158,16 +162,18 @@ impl Discovered {
             }
             return Ok(name.clone());
         }
+
         let mut named = None;
         for file in &self.files {
             for mut document in yaml::read(cx, file, &Location::default())? {
-                named = document
-                    .root
-                    .remove("name")
-                    .filter(|it| it.as_str().is_some_and(|it| !it.is_empty()))
-                    .or(named);
+                if let Some(node) = document.root.remove("name")
+                    && node.as_str().is_some_and(|name| !name.is_empty())
+                {
+                    named = Some(node);
+                }
             }
         }
+
         let (name, location) = match named {
             Some(node) => (
                 substitute(
@@ -187,20 +193,22 @@ impl Discovered {
                 Location::default(),
             ),
         };
-        Some(normalize(&name))
-            .filter(|name| !name.is_empty())
-            .ok_or_else(|| {
-                let message = format!(
-                    "cannot make a project name from {name:?}; set one with --project-name"
-                );
-                Diagnostic::new(&location, message)
-            })
+
+        let normalized = normalize(&name);
+        if normalized.is_empty() {
+            let message =
+                format!("cannot make a project name from {name:?}; set one with --project-name");
+            return Err(Diagnostic::new(&location, message));
+        }
+        Ok(normalized)
     }
 }
 
 fn normalize(name: &str) -> String {
     let name = name.to_lowercase().replace(
-        |it: char| !it.is_ascii_alphanumeric() && it != '_' && it != '-',
+        |character: char| {
+            !character.is_ascii_alphanumeric() && character != '_' && character != '-'
+        },
         "",
     );
     name.trim_start_matches(['_', '-']).to_owned()

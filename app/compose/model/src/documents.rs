@@ -29,7 +29,8 @@ pub(crate) struct Source<'a> {
     pub named_at: Location,
 }
 
-/// Returns the merged files of a project, with the defaults that depend on its directory and variables.
+/// Returns the merged files of a project, with the defaults that depend on its directory and
+/// variables.
 pub(crate) fn combine(cx: &mut Context<'_>, source: &Source<'_>) -> Result<Node> {
     let mut merged = Node::default();
     for file in source.files {
@@ -46,10 +47,11 @@ pub(crate) fn combine(cx: &mut Context<'_>, source: &Source<'_>) -> Result<Node>
                 "",
             )?;
             if let Some(list) = document.root.remove("include") {
-                list.items()
-                    .iter()
-                    .try_for_each(|item| include(cx, source, file, item, &mut document))?;
+                for item in list.items() {
+                    include(cx, source, file, item, &mut document)?;
+                }
             }
+
             let mut extended = Vec::new();
             for (name, service) in document
                 .root
@@ -68,10 +70,11 @@ pub(crate) fn combine(cx: &mut Context<'_>, source: &Source<'_>) -> Result<Node>
                 ));
             }
             if let Some(services) = document.root.get_mut("services") {
-                extended
-                    .into_iter()
-                    .for_each(|(name, service)| services.insert(&name, service));
+                for (name, service) in extended {
+                    services.insert(&name, service);
+                }
             }
+
             reset(&mut merged, &[], &document.resets);
             merge(&mut merged, document.root, &PROJECT);
             // Each document walks the whole project again.
@@ -79,6 +82,7 @@ pub(crate) fn combine(cx: &mut Context<'_>, source: &Source<'_>) -> Result<Node>
             complete(&mut merged, &PROJECT, "")?;
         }
     }
+
     merged.remove("version");
     defaults::add_local(cx, &mut merged, source.directory, source.variables)?;
     Ok(merged)
@@ -100,6 +104,7 @@ fn include(
             .map(PathBuf::from)
             .collect()
     };
+
     let files = paths("path");
     let included_by = [source.included_by, &[file.to_owned()]].concat();
     let first = files
@@ -118,6 +123,7 @@ fn include(
         );
         return Err(Diagnostic::at(item, message));
     }
+
     let directory = item
         .get("project_directory")
         .and_then(Node::as_str)
@@ -137,6 +143,7 @@ fn include(
         &named_at,
     )?;
     dotenv::add_files(cx, &env_files, &named_at, &mut variables)?;
+
     let source = Source {
         files: &files,
         directory: &directory,
@@ -145,6 +152,7 @@ fn include(
         named_at,
     };
     let mut included = combine(cx, &source)?;
+
     for section in SECTIONS {
         let Some(Node {
             value: Value::Map(entries),
@@ -180,8 +188,9 @@ struct Extends<'a, 'b> {
 }
 
 impl Extends<'_, '_> {
-    /// Returns `service` on top of what it extends. `unconverted` is the directory of a document that is not converted
-    /// yet: Compose only validates the services of another file that are used.
+    /// Returns `service` on top of what it extends. `unconverted` is the directory of a document
+    /// that is not converted yet: Compose only validates the services of another file that are
+    /// used.
     fn resolve(
         &mut self,
         file: &Path,
@@ -202,6 +211,7 @@ impl Extends<'_, '_> {
                 &path,
             )?;
         }
+
         let Some(extends) = service.remove("extends") else {
             return Ok(service);
         };
@@ -216,16 +226,19 @@ impl Extends<'_, '_> {
             )));
         }
         self.chain.push(link);
+
         let base_name = extends.text("service");
         if base_name.is_empty() {
             return Err(error("the key \"service\" is missing; add it".into()));
         }
-        let (other, directory);
+
+        let other;
+        let directory;
         let (file, base_document, unconverted) =
             match extends.get("file").and_then(Node::as_str).map(Path::new) {
                 Some(file) => {
-                    (other, directory) =
-                        (self.read(file, base_name, &extends.location)?, parent(file));
+                    other = self.read(file, base_name, &extends.location)?;
+                    directory = parent(file);
                     (file, &other, Some(directory.as_path()))
                 }
                 None => (file, document, unconverted),
@@ -236,13 +249,14 @@ impl Extends<'_, '_> {
                 .get("services")
                 .into_iter()
                 .flat_map(Node::entries)
-                .map(|it| it.0);
+                .map(|(name, _)| name);
             let remedy = suggest(base_name, known, "add it, or name its file with `file`");
             return Err(error(format!(
                 "{} has no service {base_name:?}{remedy}",
                 self.cx.location(file)
             )));
         };
+
         self.cx.allocate(base.size(), &extends.location)?;
         let mut merged = self.resolve(file, base_document, base_name, base.clone(), unconverted)?;
         reset(&mut merged, &["services", name], &document.resets);
@@ -256,7 +270,7 @@ impl Extends<'_, '_> {
         let mut documents = yaml::read(self.cx, file, named_at)?;
         let index = documents
             .iter()
-            .rposition(|it| it.root.find(&["services", service]).is_some());
+            .rposition(|document| document.root.find(&["services", service]).is_some());
         documents.truncate(index.unwrap_or(0) + 1);
         let mut document = documents.pop().unwrap_or(Document {
             root: Node::default(),

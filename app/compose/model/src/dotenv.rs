@@ -29,7 +29,12 @@ pub(crate) fn add_files(
 
 /// Returns the file `.env` of a directory, if there is one.
 pub(crate) fn default_files(cx: &Context<'_>, directory: &Path) -> Vec<PathBuf> {
-    Vec::from_iter(Some(directory.join(".env")).filter(|path| cx.files.is_file(path)))
+    let path = directory.join(".env");
+    if cx.files.is_file(&path) {
+        vec![path]
+    } else {
+        Vec::new()
+    }
 }
 
 /// Adds the variables of a file to `found`. Its values can refer to `scopes`, and then to `found`.
@@ -54,6 +59,7 @@ pub(crate) fn parse(
             rest = split_line(rest).1.trim_start();
             continue;
         }
+
         let scopes = [scopes, &[&*found]].concat();
         let (name, after) = split_name(rest, &location)?;
         let (value, after) = match after.strip_prefix(['=', ':']) {
@@ -64,6 +70,7 @@ pub(crate) fn parse(
             }
             None => (lookup(&scopes, name).map(str::to_owned), after),
         };
+
         cx.allocate(NODE_SIZE + value.as_ref().map_or(0, String::len), &location)?;
         found.extend(value.map(|value| (name.to_owned(), value)));
         rest = after.trim_start();
@@ -84,13 +91,15 @@ pub(crate) fn parse_raw(
         if text.is_empty() || text.starts_with('#') {
             continue;
         }
+
         let location = Location {
             line,
             ..file.clone()
         };
-        let (name, value) = text
-            .split_once('=')
-            .map_or((text, lookup(scopes, text)), |it| (it.0, Some(it.1)));
+        let (name, value) = match text.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (text, lookup(scopes, text)),
+        };
         if name.is_empty() || name.contains([' ', '\t']) {
             return Err(Diagnostic::new(
                 &location,
@@ -121,7 +130,7 @@ fn split_name<'a>(text: &'a str, location: &Location) -> Result<(&'a str, &'a st
     let name = name.trim();
     match name
         .chars()
-        .find(|it| !it.is_alphanumeric() && !"_.-[]".contains(*it))
+        .find(|character| !character.is_alphanumeric() && !"_.-[]".contains(*character))
     {
         Some(character) => {
             let message = format!(
@@ -149,6 +158,7 @@ fn split_value<'a>(
             .trim_end();
         return Ok((substitute(cx, value, scopes, location)?, rest));
     };
+
     let mut value = String::new();
     while let Some(character) = characters.next() {
         if character == quote {
@@ -170,9 +180,9 @@ fn split_value<'a>(
                 value.extend(octal(characters.as_str()));
                 characters.nth(2);
             }
-            Some(escaped) => match unescape(escaped).filter(|_| quote == '"') {
-                Some(character) => value.push(character),
-                None => value.extend(['\\', escaped]),
+            Some(escaped) => match unescape(escaped) {
+                Some(character) if quote == '"' => value.push(character),
+                _ => value.extend(['\\', escaped]),
             },
             None => {}
         }
@@ -191,9 +201,15 @@ fn octal(text: &str) -> Option<char> {
 }
 
 fn unescape(character: char) -> Option<char> {
-    "abfnrtv\\"
-        .chars()
-        .zip("\x07\x08\x0c\n\r\t\x0b\\".chars())
-        .find(|it| it.0 == character)
-        .map(|it| it.1)
+    match character {
+        'a' => Some('\x07'),
+        'b' => Some('\x08'),
+        'f' => Some('\x0c'),
+        'n' => Some('\n'),
+        'r' => Some('\r'),
+        't' => Some('\t'),
+        'v' => Some('\x0b'),
+        '\\' => Some('\\'),
+        _ => None,
+    }
 }

@@ -7,7 +7,8 @@ use crate::node::{Location, Node};
 /// Minimum length in bytes of a value that [`Diagnostic::hiding`] replaces.
 const MIN_SECRET_LENGTH: usize = 12;
 
-/// Reason why a project cannot be loaded, or a warning about it. Displays as `compose.yaml:12: message`.
+/// Reason why a project cannot be loaded, or a warning about it. Displays as
+/// `compose.yaml:12: message`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{location}{}{message}", if location.file.is_empty() { "" } else { ": " })]
 pub struct Diagnostic {
@@ -46,13 +47,14 @@ impl Diagnostic {
         }
     }
 
-    /// Replaces the values of variables in the message by `${NAME}`. Short ones stay, because they also occur by chance.
+    /// Replaces the values of variables in the message by `${NAME}`. Short values stay, because
+    /// they also occur by chance.
     pub fn hiding(mut self, variables: &BTreeMap<String, String>) -> Self {
         // One value can be a part of another one.
         let mut secrets = Vec::from_iter(
             variables
                 .iter()
-                .filter(|(_, it)| it.len() >= MIN_SECRET_LENGTH),
+                .filter(|(_, value)| value.len() >= MIN_SECRET_LENGTH),
         );
         secrets.sort_by_key(|(_, value)| std::cmp::Reverse(value.len()));
         for (name, value) in secrets {
@@ -87,7 +89,8 @@ pub(crate) fn key_path(path: &str, key: &str) -> String {
     }
 }
 
-/// Returns `; did you mean "x"?` if one of `known` is similar to `name`, and otherwise `; ` and `remedy`.
+/// Returns `; did you mean "x"?` if one of `known` is similar to `name`, and otherwise `; ` and
+/// `remedy`.
 pub(crate) fn suggest<'a>(
     name: &str,
     known: impl IntoIterator<Item = &'a str>,

@@ -1,4 +1,5 @@
-//! Variables in values: `$NAME`, `${NAME}`, and `${NAME:-default}` with the operators `-`, `+` and `?`.
+//! Variables in values: `$NAME`, `${NAME}`, and `${NAME:-default}` with the operators `-`, `+` and
+//! `?`.
 
 use crate::context::{Context, MAX_DEPTH, Variables};
 use crate::coolify::split_generated;
@@ -25,7 +26,8 @@ pub(crate) fn names(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Replaces the variables in all strings of a document, except in keys. The values of environments keep their templates.
+/// Replaces the variables in all strings of a document, except in keys. The values of environments
+/// keep their templates.
 pub(crate) fn interpolate(
     cx: &mut Context<'_>,
     root: &mut Node,
@@ -39,14 +41,11 @@ pub(crate) fn interpolate(
     }
 
     // Other extensions have an effect only through their aliases, which are copies.
-    root.entries_mut().try_for_each(|(key, node)| {
-        interpolate_below(
-            cx,
-            node,
-            variables,
-            key == "x-orlop" || !key.starts_with("x-"),
-        )
-    })
+    for (key, node) in root.entries_mut() {
+        let has_effect = key == "x-orlop" || !key.starts_with("x-");
+        interpolate_below(cx, node, variables, has_effect)?;
+    }
+    Ok(())
 }
 
 fn interpolate_below(
@@ -63,12 +62,15 @@ fn interpolate_below(
         };
         *text = replace(cx, text, &[variables], &node.location)?;
     }
-    node.children_mut()
-        .into_iter()
-        .try_for_each(|child| interpolate_below(cx, child, variables, has_effect))
+
+    for child in node.children_mut() {
+        interpolate_below(cx, child, variables, has_effect)?;
+    }
+    Ok(())
 }
 
-/// Returns `text` with the values of its variables, and records that they are used outside of environments.
+/// Returns `text` with the values of its variables, and records that they are used outside of
+/// environments.
 pub(crate) fn substitute(
     cx: &mut Context<'_>,
     text: &str,
@@ -102,6 +104,7 @@ impl Substitution<'_, '_> {
         if depth > MAX_DEPTH {
             return Err(self.error(format!("variables are nested more than {MAX_DEPTH} deep")));
         }
+
         while let Some((before, after)) = text.split_once('$') {
             self.output.push_str(before);
             let (name, rest) = split_name(after);
@@ -130,6 +133,7 @@ impl Substitution<'_, '_> {
         if rest.is_empty() {
             return self.variable(name);
         }
+
         let is_set = lookup(self.scopes, name)
             .is_some_and(|value| !value.is_empty() || !rest.starts_with(':'));
         match (
@@ -203,12 +207,13 @@ fn split_name(text: &str) -> (&str, &str) {
         return ("", text);
     }
     text.split_at(
-        text.find(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+        text.find(|character: char| !character.is_ascii_alphanumeric() && character != '_')
             .unwrap_or(text.len()),
     )
 }
 
-/// Returns the index of the brace that closes the one at the start, or else of the last one in the line.
+/// Returns the index of the brace that closes the one at the start, or else of the last one in the
+/// line.
 fn closing_brace(text: &str) -> Option<usize> {
     let mut open = 0_usize;
     let mut last = None;
@@ -223,7 +228,10 @@ fn closing_brace(text: &str) -> Option<usize> {
         }
         // Compose does not count a brace that directly follows an opening one.
         match (byte, std::mem::take(&mut follows_opening)) {
-            (b'{', false) => (open, follows_opening) = (open + 1, true),
+            (b'{', false) => {
+                open += 1;
+                follows_opening = true;
+            }
             (b'}', false) if open <= 1 => break,
             (b'}', false) => open -= 1,
             _ => {}

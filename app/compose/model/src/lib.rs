@@ -1,9 +1,10 @@
 //! Loader of Compose files. It gives them the meaning that they have for Docker Compose 5.
 //!
-//! [`load()`] finds the files and variables (`discovery`). It parses each file (`yaml`), replaces its variables
-//! (`interpolation`), converts it to the long syntax (`convert`, driven by `schema`), and merges it into the earlier
-//! ones (`documents`, `merge`). The result gets its `defaults` and is checked for `consistency`. Every value keeps its
-//! file and line. The crate does no I/O: it reads through [`Files`].
+//! [`load()`] finds the files and variables (`discovery`). It parses each file (`yaml`), replaces
+//! its variables (`interpolation`), converts it to the long syntax (`convert`, driven by `schema`),
+//! and merges it into the earlier ones (`documents`, `merge`). The result gets its `defaults` and
+//! is checked for `consistency`. Every value keeps its file and line. The crate does no I/O: it
+//! reads through [`Files`].
 
 mod consistency;
 mod context;

@@ -18,18 +18,28 @@ use crate::service::Service;
 use crate::usage::{self, Entry, Environment, Usage};
 use crate::{coolify, defaults, dotenv};
 
-/// Returns the Compose files of a project, in the order in which they are merged. Without one, the list is empty.
+/// Returns the Compose files of a project, in the order in which they are merged. Without one, the
+/// list is empty.
+///
+/// # Errors
+/// If a file with variables cannot be read or parsed.
 pub fn find_files(options: &Options, files: &dyn Files) -> Result<Vec<PathBuf>, Diagnostic> {
     Ok(discover(&mut Context::new(options, files))?.files)
 }
 
 /// Returns the name of a project. Its files must be YAML, but need not be a valid project.
+///
+/// # Errors
+/// If a file cannot be read or parsed, or the name is invalid.
 pub fn project_name(options: &Options, files: &dyn Files) -> Result<String, Diagnostic> {
     let cx = &mut Context::new(options, files);
     discover(cx)?.name(cx)
 }
 
 /// Returns the variables of a file with the syntax of `.env`, and warnings about it.
+///
+/// # Errors
+/// If the file cannot be read or parsed.
 pub fn read_env_file(
     path: &Path,
     options: &Options,
@@ -43,15 +53,20 @@ pub fn read_env_file(
     Ok((found, cx.warnings.into_iter().collect()))
 }
 
-/// Returns the names of the variables in the files of a project that are generated unless they are set.
+/// Returns the names of the variables in the files of a project that are generated unless they are
+/// set.
 pub fn generated_variables(options: &Options, files: &dyn Files) -> BTreeSet<String> {
     let mut cx = Context::new(options, files);
-    // The project may be invalid without these variables. The files that were read until then have their names.
+    // The project may be invalid without these variables. The files that were read until then have
+    // their names.
     let _ = load_with(&mut cx);
     coolify::generated_names(&cx)
 }
 
-/// Loads a project like `docker compose config`. Returns the first error.
+/// Loads a project like `docker compose config`.
+///
+/// # Errors
+/// The first mistake in the files.
 pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Diagnostic> {
     load_with(&mut Context::new(options, files)).map_err(|error| error.hiding(&options.hidden()))
 }
@@ -65,6 +80,7 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
             "no compose.yaml in {directory} or above; name a file with --file"
         )));
     };
+
     let name = discovered.name(cx)?;
     let Discovered {
         files,
@@ -88,6 +104,7 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
             "the file is empty; add `services`",
         ));
     }
+
     coolify::declare_volumes(cx, &mut root);
     check_definitions(&mut root)?;
     defaults::add(&mut root, &name);
@@ -121,7 +138,9 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
     usage.elsewhere = std::mem::take(&mut cx.elsewhere);
     usage.add_values(options, &variables);
 
-    let mut services = typed(&root, "services", |it: &mut Service| &mut it.source)?;
+    let mut services = typed(&root, "services", |service: &mut Service| {
+        &mut service.source
+    })?;
     for (name, service) in &mut services {
         service.name.clone_from(name);
         if let Some(environment) = usage.services.get_mut(name) {
@@ -134,6 +153,7 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
             .depends_on
             .retain(|name, _| !disabled_services.contains(name));
     }
+
     Ok(Project {
         name,
         directory,
@@ -141,10 +161,16 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
         environment: variables,
         services,
         disabled_services,
-        networks: typed(&root, "networks", |it: &mut Network| &mut it.source)?,
-        volumes: typed(&root, "volumes", |it: &mut Volume| &mut it.source)?,
-        secrets: typed(&root, "secrets", |it: &mut FileObject| &mut it.source)?,
-        configs: typed(&root, "configs", |it: &mut FileObject| &mut it.source)?,
+        networks: typed(&root, "networks", |network: &mut Network| {
+            &mut network.source
+        })?,
+        volumes: typed(&root, "volumes", |volume: &mut Volume| &mut volume.source)?,
+        secrets: typed(&root, "secrets", |secret: &mut FileObject| {
+            &mut secret.source
+        })?,
+        configs: typed(&root, "configs", |config: &mut FileObject| {
+            &mut config.source
+        })?,
         source: root,
         warnings: cx.warnings.iter().cloned().collect(),
         hidden: options.hidden(),
@@ -153,7 +179,8 @@ fn load_with(cx: &mut Context<'_>) -> Result<Project> {
     })
 }
 
-/// Returns the entries of a top-level section, each with its node in the field that `source` returns.
+/// Returns the entries of a top-level section, each with its node in the field that `source`
+/// returns.
 fn typed<T: DeserializeOwned>(
     root: &Node,
     section: &str,
@@ -182,43 +209,48 @@ fn select_services(
             .filter_map(Node::as_str)
             .collect()
     }
+
     let services = BTreeMap::from_iter(entries(root, "services"));
     let mut profiles = options.named_profiles(variables);
     for name in options.services.iter().chain(&options.enabled) {
-        profiles.extend(profiles_of(services.get(name.as_str()).ok_or_else(
-            || {
-                let remedy = suggest(
-                    name,
-                    services.keys().copied(),
-                    "use a name below `services`",
-                );
-                Diagnostic::general(format!("the project has no service {name:?}{remedy}"))
-            },
-        )?));
+        let Some(service) = services.get(name.as_str()) else {
+            let remedy = suggest(
+                name,
+                services.keys().copied(),
+                "use a name below `services`",
+            );
+            return Err(Diagnostic::general(format!(
+                "the project has no service {name:?}{remedy}"
+            )));
+        };
+        profiles.extend(profiles_of(service));
     }
+
     let is_enabled = |service: &Node| {
         let own = profiles_of(service);
         own.is_empty()
             || profiles.contains("*")
             || own.iter().any(|profile| profiles.contains(profile))
     };
+
     let mut pending = Vec::from_iter(options.services.iter().map(String::as_str));
     if pending.is_empty() {
         pending.extend(services.keys());
     }
     let mut disabled = BTreeSet::from_iter(services.keys().map(|name| (*name).to_owned()));
     while let Some(name) = pending.pop() {
-        if let Some(service) = services
-            .get(name)
-            .filter(|it| disabled.contains(name) && is_enabled(it))
+        if let Some(service) = services.get(name)
+            && disabled.contains(name)
+            && is_enabled(service)
         {
             disabled.remove(name);
             pending.extend(entries(service, "depends_on").map(|dependency| dependency.0));
         }
     }
-    root.select("services")
-        .into_iter()
-        .for_each(|all| all.retain(|name, _| !disabled.contains(name)));
+
+    for all in root.select("services") {
+        all.retain(|name, _| !disabled.contains(name));
+    }
     Ok(disabled)
 }
 
@@ -238,7 +270,8 @@ fn remove_unused(root: &mut Node) {
     }
 }
 
-/// Replaces `env_file` by the variables of its files that `environment` does not have. Returns those with a local value.
+/// Replaces `env_file` by the variables of its files that `environment` does not have. Returns the
+/// variables with a local value.
 fn add_env_files(
     cx: &mut Context<'_>,
     service: &mut Node,
@@ -249,23 +282,27 @@ fn add_env_files(
     let Some(files) = service.remove("env_file") else {
         return Ok(Variables::new());
     };
+
     let options = cx.options;
     let named = Vec::from_iter(
         options
             .named_env_files()
             .iter()
-            .map(|it| join(&options.current_directory, it)),
+            .map(|file| join(&options.current_directory, file)),
     );
     let own = entries(service, "environment")
-        .filter_map(|(name, it)| Some((name.to_owned(), it.scalar_text()?)));
+        .filter_map(|(name, node)| Some((name.to_owned(), node.scalar_text()?)));
     let scopes = [variables, &own.collect()];
+
     let mut found = Variables::new();
     for file in files.items() {
         let path = Path::new(file.text("path"));
-        let is_of_project = path == directory.join(".env") || named.iter().any(|it| it == path);
+        let is_of_project =
+            path == directory.join(".env") || named.iter().any(|named_file| named_file == path);
         environment.takes_all |= is_of_project;
 
-        // The variables of the cluster stand in for the project's file, which a checkout does not have.
+        // The variables of the cluster stand in for the project's file, which a checkout does not
+        // have.
         let is_required = file.get("required").is_none() || file.is_true("required");
         let text = if is_required && (!is_of_project || options.overrides.is_empty()) {
             Some(cx.read(path, &file.location)?)

@@ -8,7 +8,8 @@ use crate::error::{Diagnostic, Result, key_path};
 use crate::node::{Node, Value};
 use crate::schema::{Duplicates, Type};
 
-/// Merges `later` into `earlier`: mappings by their keys, and lists by appending. Null changes nothing.
+/// Merges `later` into `earlier`: mappings by their keys, and lists by appending. Null changes
+/// nothing.
 pub(crate) fn merge(earlier: &mut Node, mut later: Node, expected: &Type) {
     for layer in expected.layers() {
         if let Type::Merged(prepare, _) = layer {
@@ -47,7 +48,10 @@ pub(crate) fn reset(node: &mut Node, prefix: &[&str], resets: &[Vec<String>]) {
         let Some((start, rest)) = path.split_at_checked(prefix.len()) else {
             continue;
         };
-        let Some((last, parents)) = rest.split_last().filter(|_| start == prefix) else {
+        if start != prefix {
+            continue;
+        }
+        let Some((last, parents)) = rest.split_last() else {
             continue;
         };
         if let Some(parent) = parents
@@ -68,16 +72,18 @@ pub(crate) fn complete(node: &mut Node, expected: &Type, path: &str) -> Result<(
     {
         return Err(mismatch(node, expected).below(path));
     }
+
     if let Type::Object(fields) = expected.innermost()
         && node.as_map().is_some()
         && let Some((key, _)) = fields
             .iter()
-            .find(|it| matches!(it.1, Type::Required(_)) && node.get(it.0).is_none())
+            .find(|(key, field)| matches!(field, Type::Required(_)) && node.get(key).is_none())
     {
         return Err(
             Diagnostic::at(node, format!("the key {key:?} is missing; add it")).below(path),
         );
     }
+
     match (expected.innermost(), &mut node.value) {
         (Type::List(item, duplicates), Value::List(items)) => {
             for (index, node) in items.iter_mut().enumerate() {
@@ -98,6 +104,7 @@ fn deduplicate(items: &mut Vec<Node>, duplicates: Duplicates) -> Result<()> {
         Duplicates::Rejected => |item| item.scalar_text().unwrap_or_default(),
         Duplicates::Replaced(key_of) => key_of,
     };
+
     let mut indexes = BTreeMap::new();
     for item in std::mem::take(items) {
         match (indexes.entry(key_of(&item)), duplicates) {

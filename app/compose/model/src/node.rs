@@ -7,7 +7,8 @@ use std::sync::Arc;
 /// File and line of a key or list item. Displays as `compose.yaml:12`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
-    /// Path of the file, relative to the current directory if it is below it. Empty if no file is concerned.
+    /// Path of the file, relative to the current directory if it is below it. Empty if no file is
+    /// concerned.
     pub file: Arc<str>,
     /// Line, starting at 1. 0 stands for the whole file.
     pub line: u32,
@@ -60,10 +61,11 @@ pub enum Value {
 pub struct Node {
     /// The value.
     pub value: Value,
-    /// Location of the key of a mapping's entry, or of the start of a list item. A default that the loader has added
-    /// has the location of its parent.
+    /// Location of the key of a mapping's entry, or of the start of a list item. A default that the
+    /// loader has added has the location of its parent.
     pub location: Location,
-    /// For a value of `environment`: its text before interpolation. Empty if it is the variable with its name.
+    /// For a value of `environment`: its text before interpolation. Empty if it is the variable
+    /// with its name.
     pub(crate) template: Option<Arc<str>>,
 }
 
@@ -206,7 +208,8 @@ impl Node {
         }
     }
 
-    /// Returns the nodes that match a pattern such as `services.*.ports.*`, where `*` is any key or item.
+    /// Returns the nodes that match a pattern such as `services.*.ports.*`, where `*` is any key or
+    /// item.
     pub(crate) fn select(&mut self, pattern: &str) -> Vec<&mut Node> {
         if pattern.is_empty() {
             return vec![self];

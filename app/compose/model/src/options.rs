@@ -9,7 +9,8 @@ pub const MAX_FILE_SIZE: usize = 4 << 20;
 
 /// Read access to files. All paths are absolute, except for `-`, which is standard input.
 pub trait Files {
-    /// Returns the content of a file. An implementation may stop reading after more than [`MAX_FILE_SIZE`] bytes.
+    /// Returns the content of a file. An implementation may stop reading after more than
+    /// [`MAX_FILE_SIZE`] bytes.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
 
     /// Returns whether `path` exists and is not a directory.
@@ -36,7 +37,8 @@ pub struct Options {
     pub current_directory: PathBuf,
     /// Environment of the process. `HOME` (or `USERPROFILE`) replaces `~` in paths.
     pub environment: BTreeMap<String, String>,
-    /// `--file`. Without it: `COMPOSE_FILE`, or else the nearest directory's Compose file and its override file.
+    /// `--file`. Without it: `COMPOSE_FILE`, or else the nearest directory's Compose file and its
+    /// override file.
     pub files: Vec<PathBuf>,
     /// `--project-name`.
     pub project_name: Option<String>,
@@ -46,18 +48,21 @@ pub struct Options {
     pub env_files: Vec<PathBuf>,
     /// `--profile`. Without it: `COMPOSE_PROFILES`. `*` is every profile.
     pub profiles: Vec<String>,
-    /// Services named on the command line. Only they and their dependencies are active, whatever their profiles.
+    /// Services named on the command line. Only they and their dependencies are active, whatever
+    /// their profiles.
     pub services: Vec<String>,
     /// Services whose profiles are active. Unlike `services`, they leave the other services active.
     pub enabled: Vec<String>,
-    /// Variables of the cluster. They act as lines of `.env` that win over all files and the environment.
+    /// Variables of the cluster. They act as lines of `.env` that win over all files and the
+    /// environment.
     pub overrides: BTreeMap<String, String>,
     /// Values for variables that are empty or not set.
     pub fallbacks: BTreeMap<String, String>,
 }
 
 impl Options {
-    /// Returns the variables whose values no message may have: the generated ones and those of the cluster.
+    /// Returns the variables whose values no message may have: the generated variables and the
+    /// cluster's variables.
     pub(crate) fn hidden(&self) -> BTreeMap<String, String> {
         self.fallbacks
             .clone()
@@ -68,21 +73,18 @@ impl Options {
 
     /// Returns the files of `--env-file`, or else of `COMPOSE_ENV_FILES`.
     pub fn named_env_files(&self) -> Vec<PathBuf> {
-        match self
-            .environment
-            .get("COMPOSE_ENV_FILES")
-            .filter(|_| self.env_files.is_empty())
-        {
-            Some(list) => list
+        match self.environment.get("COMPOSE_ENV_FILES") {
+            Some(list) if self.env_files.is_empty() => list
                 .split(',')
                 .filter(|file| !file.is_empty())
                 .map(PathBuf::from)
                 .collect(),
-            None => self.env_files.clone(),
+            _ => self.env_files.clone(),
         }
     }
 
-    /// Returns the profiles of `--profile`, or else of `COMPOSE_PROFILES` in the variables of the project.
+    /// Returns the profiles of `--profile`, or else of `COMPOSE_PROFILES` in the variables of the
+    /// project.
     pub fn named_profiles<'a>(
         &'a self,
         variables: &'a BTreeMap<String, String>,

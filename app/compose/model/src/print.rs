@@ -1,4 +1,5 @@
-//! The output of `config`. Each `$` is doubled, so that the output is a Compose file with the same meaning.
+//! The output of `config`. Each `$` is doubled, so that the output is a Compose file with the same
+//! meaning.
 
 use std::fmt::Write;
 
@@ -31,7 +32,8 @@ impl Project {
     }
 }
 
-/// Removes the keys of objects that start with one of `hidden`, and writes whole numbers without a fraction.
+/// Removes the keys of objects that start with one of `hidden`, and writes whole numbers without a
+/// fraction.
 fn prepare(node: &mut Node, expected: &Type, hidden: &[&str]) {
     if let Value::Float(number) = node.value
         && number.fract() == 0.0
@@ -43,12 +45,13 @@ fn prepare(node: &mut Node, expected: &Type, hidden: &[&str]) {
         node.retain(|key, _| !hidden.iter().any(|prefix| key.starts_with(prefix)));
     }
     if let Value::List(items) = &mut node.value {
-        items
-            .iter_mut()
-            .for_each(|item| prepare(item, expected.child(""), hidden));
+        for item in items {
+            prepare(item, expected.child(""), hidden);
+        }
     }
-    node.entries_mut()
-        .for_each(|(key, child)| prepare(child, expected.child(key), hidden));
+    for (key, child) in node.entries_mut() {
+        prepare(child, expected.child(key), hidden);
+    }
 }
 
 /// Applies the peculiarities of Docker's JSON, some of which are not valid in a Compose file.
@@ -67,11 +70,11 @@ fn match_docker_json(service: &mut Node) {
         ("pre_stop.*", "command", Value::Null),
     ];
     for (pattern, key, value) in always_printed {
-        service
-            .select(pattern)
-            .into_iter()
-            .for_each(|node| node.set_default(key, value.clone()));
+        for node in service.select(pattern) {
+            node.set_default(key, value.clone());
+        }
     }
+
     for pattern in ["ulimits.*", "build.ulimits.*"] {
         for limit in service.select(pattern) {
             limit.retain(|_, node| node.value != Value::Int(0));
@@ -80,6 +83,7 @@ fn match_docker_json(service: &mut Node) {
             }
         }
     }
+
     for device in service.select("blkio_config.*.*") {
         for (key, printed) in [("path", "Path"), ("rate", "Rate"), ("weight", "Weight")] {
             if let Some(node) = device.remove(key) {
@@ -87,6 +91,7 @@ fn match_docker_json(service: &mut Node) {
             }
         }
     }
+
     for option in service.select("provider.options.*") {
         let values = if option.items().is_empty() {
             std::slice::from_ref(option)
@@ -96,19 +101,24 @@ fn match_docker_json(service: &mut Node) {
         option.value = Vec::from_iter(
             values
                 .iter()
-                .filter_map(|it| Some(it.with(it.scalar_text()?))),
+                .filter_map(|value| Some(value.with(value.scalar_text()?))),
         )
         .into();
     }
+
     for ssh in service.select("build.ssh") {
         let key = |(id, path): (&str, &Node)| {
-            path.with(path.as_str().map_or(id.into(), |it| format!("{id}={it}")))
+            path.with(
+                path.as_str()
+                    .map_or(id.into(), |text| format!("{id}={text}")),
+            )
         };
         ssh.value = Vec::from_iter(ssh.entries().map(key)).into();
     }
 }
 
-/// Writes a list or mapping that is not empty. `is_inline` means that its first line is already indented.
+/// Writes a list or mapping that is not empty. `is_inline` means that its first line is already
+/// indented.
 fn write_collection(output: &mut String, node: &Node, indent: usize, mut is_inline: bool) {
     let entries = node.entries().map(|(key, child)| (Some(key), child));
     for (key, child) in entries.chain(node.items().iter().map(|item| (None, item))) {
@@ -132,12 +142,13 @@ fn write_collection(output: &mut String, node: &Node, indent: usize, mut is_inli
     }
 }
 
-/// Returns a string as a YAML scalar, in quotes unless every version of YAML reads it as that string.
+/// Returns a string as a YAML scalar, in quotes unless every version of YAML reads it as that
+/// string.
 fn quote(text: &str) -> String {
     let is_plain = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
         && text
             .chars()
-            .all(|it| it.is_ascii_alphanumeric() || "_-./:=@+".contains(it))
+            .all(|character| character.is_ascii_alphanumeric() || "_-./:=@+".contains(character))
         && !text.ends_with(':')
         && !["y", "n", "yes", "no", "on", "off"]
             .iter()
@@ -146,6 +157,7 @@ fn quote(text: &str) -> String {
     if is_plain {
         return text.to_owned();
     }
+
     let escape = |character: char| match character {
         '"' | '\\' | '\n' | '\t' => character.escape_default().to_string(),
         '\0'..' '

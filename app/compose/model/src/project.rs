@@ -17,13 +17,15 @@ pub struct Project {
     pub name: String,
     /// Absolute path of the project directory.
     pub directory: PathBuf,
-    /// Absolute paths of the Compose files that were named or found, in the order in which they are merged.
+    /// Absolute paths of the Compose files that were named or found, in the order in which they are
+    /// merged.
     pub compose_files: Vec<PathBuf>,
-    /// Variables for interpolation: the process's, and those of `.env` or `--env-file`.
+    /// Variables for interpolation: from the process, and from `.env` or `--env-file`.
     pub environment: BTreeMap<String, String>,
     /// Active services.
     pub services: BTreeMap<String, Service>,
-    /// Names of the services that are not active, because of their profiles or because others were selected.
+    /// Names of the services that are not active, because of their profiles or because others were
+    /// selected.
     pub disabled_services: BTreeSet<String>,
     /// Networks that active services use.
     pub networks: BTreeMap<String, Network>,
@@ -41,7 +43,8 @@ pub struct Project {
     pub hidden: BTreeMap<String, String>,
     /// How it uses variables.
     pub usage: Usage,
-    /// Routes that its variables declare. The loader adds none, because their hosts depend on the cluster.
+    /// Routes that its variables declare. The loader adds none, because their hosts depend on the
+    /// cluster.
     pub routes: Vec<Route>,
 }
 
@@ -90,7 +93,8 @@ pub struct Volume {
     pub driver: Option<String>,
     /// Options of the driver.
     pub driver_opts: BTreeMap<String, String>,
-    /// Absolute path on the client for the option `device`, if that is relative. Otherwise it is empty.
+    /// Absolute path on the client for the option `device`, if that is relative. Otherwise it is
+    /// empty.
     #[serde(rename = "#device")]
     pub relative_device: PathBuf,
     /// Whether the volume exists outside of the project.

@@ -1,4 +1,5 @@
-//! The keys of a Compose file: for each one its type, its short syntax, and how files are merged at it.
+//! The keys of a Compose file: for each one its type, its short syntax, and how files are merged at
+//! it.
 
 mod project;
 mod service;
@@ -44,7 +45,8 @@ pub(crate) enum Type {
         fn(&mut Origin<'_, '_>, &mut Node) -> Result<()>,
         &'static Type,
     ),
-    /// A value for which a function prepares the earlier and the later value before they are merged.
+    /// A value for which a function prepares the earlier and the later value before they are
+    /// merged.
     Merged(fn(&mut Node, &mut Node), &'static Type),
     /// A key that its object must have.
     Required(&'static Type),

@@ -1,8 +1,9 @@
 //! A service of a project, in the long syntax and with the defaults of Compose.
 //!
-//! The fields have the names of the keys in <https://compose-spec.io>. Paths on the client are absolute, sizes are in
-//! bytes, and `$` is a literal character. A key that is unset, empty, false or 0 has its type's default, unless the
-//! difference has a meaning. Keys without a field are in [`Service::source`].
+//! The fields have the names of the keys in <https://compose-spec.io>. Paths on the client are
+//! absolute, sizes are in bytes, and `$` is a literal character. A key that is unset, empty, false
+//! or 0 has its type's default, unless the difference has a meaning. Keys without a field are in
+//! [`Service::source`].
 
 #![allow(
     missing_docs,
@@ -26,8 +27,9 @@ pub struct Service {
     /// Key in `services`.
     #[serde(skip)]
     pub name: String,
-    /// All keys as `config` prints them, and the extensions (`x-…`), with their locations. Lists have the same order
-    /// as in the fields. Keys without an effect, such as `privileged: false`, are left out.
+    /// All keys as `config` prints them, and the extensions (`x-…`), with their locations. Lists
+    /// have the same order as in the fields. Keys without an effect, such as `privileged: false`,
+    /// are left out.
     #[serde(skip)]
     pub source: Node,
     pub annotations: BTreeMap<String, String>,
@@ -52,7 +54,8 @@ pub struct Service {
     pub domainname: Option<String>,
     /// `None` keeps the image's ENTRYPOINT, and an empty list clears it.
     pub entrypoint: Option<Vec<String>>,
-    /// Includes `env_file`. `None` is a variable that has no value, neither in the file nor in the environment.
+    /// Includes `env_file`. `None` is a variable that has no value, neither in the file nor in the
+    /// environment.
     pub environment: BTreeMap<String, Option<String>>,
     /// As written: `80`, `53/udp`, `8000-8010`.
     pub expose: Vec<String>,
@@ -131,7 +134,8 @@ impl Service {
 pub struct Build {
     /// An absolute path or a URL.
     pub context: String,
-    /// As written, so usually relative to the context. `Dockerfile` unless there is `dockerfile_inline`.
+    /// As written, so usually relative to the context. `Dockerfile` unless there is
+    /// `dockerfile_inline`.
     pub dockerfile: Option<String>,
     pub dockerfile_inline: Option<String>,
     /// Absolute paths, URLs, `docker-image://…` or `service:NAME`.
@@ -156,8 +160,8 @@ pub struct Build {
 pub struct FileReference {
     /// Key in the project's `secrets` or `configs`.
     pub source: String,
-    /// Path in the container. That of a secret may be relative to `/run/secrets`. A config without one is at
-    /// `/SOURCE`. For a build, the ID of the secret, which defaults to `source`.
+    /// Path in the container. The path of a secret may be relative to `/run/secrets`. A config
+    /// without one is at `/SOURCE`. For a build, the ID of the secret, which defaults to `source`.
     pub target: Option<String>,
     pub uid: Option<String>,
     pub gid: Option<String>,
@@ -322,7 +326,8 @@ pub struct Port {
     pub host_ip: Option<String>,
     /// Port of the container. Compose does not check the range in the long syntax.
     pub target: u32,
-    /// A port of the host, or a range `8000-8010` to choose one from. Not validated in the long syntax.
+    /// A port of the host, or a range `8000-8010` to choose one from. Not validated in the long
+    /// syntax.
     pub published: Option<String>,
     /// `tcp` by default, `udp` or `sctp`. Not validated in the long syntax.
     pub protocol: String,
@@ -368,9 +373,11 @@ impl From<UlimitSyntax> for Ulimit {
 pub struct Mount {
     #[serde(rename = "type")]
     pub kind: MountKind,
-    /// Key in the project's `volumes`, absolute path of a bind mount, or image. `None` for an anonymous volume.
+    /// Key in the project's `volumes`, absolute path of a bind mount, or image. `None` for an
+    /// anonymous volume.
     pub source: Option<String>,
-    /// For a bind mount that was not written as an absolute path: the path as written, such as `./data` or `~/data`.
+    /// For a bind mount that was not written as an absolute path: the path as written, such as
+    /// `./data` or `~/data`.
     #[serde(rename = "#relative")]
     pub relative_source: Option<PathBuf>,
     pub target: String,

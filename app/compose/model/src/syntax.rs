@@ -1,6 +1,8 @@
-//! Conversions from the short syntax of a key to its long one, and from relative paths to absolute ones.
+//! Conversions from the short syntax of a key to its long one, and from relative paths to absolute
+//! ones.
 //!
-//! Each function leaves alone a value of a type that it does not know. The schema rejects that afterwards.
+//! Each function leaves alone a value of a type that it does not know. The schema rejects that
+//! afterwards.
 
 mod mounts;
 mod ports;
@@ -67,11 +69,10 @@ pub(crate) fn names(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
 /// Converts a list of `NAME=value` and `NAME`.
 pub(crate) fn pairs(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     list_as_map(node, |text, _| {
-        Ok(text
-            .split_once('=')
-            .map_or((text.to_owned(), Value::Null), |it| {
-                (it.0.to_owned(), it.1.into())
-            }))
+        Ok(match text.split_once('=') {
+            Some((name, value)) => (name.to_owned(), value.into()),
+            None => (text.to_owned(), Value::Null),
+        })
     })
 }
 
@@ -115,6 +116,7 @@ pub(crate) fn command(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()
             "a quote is not closed, or a parenthesis is not in quotes; correct it, or use a list";
         Diagnostic::at(node, message)
     })?;
+
     if let Some(operator) = operator {
         let remedy = "for a shell, write sh -c '…'";
         origin.cx.warn(
@@ -122,6 +124,7 @@ pub(crate) fn command(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()
             format!("the command ends before `{operator}`, as in Docker; {remedy}"),
         );
     }
+
     node.value = Vec::from_iter(words.into_iter().map(|word| node.with(word))).into();
     origin.cx.allocate(node.size(), &node.location)
 }
@@ -156,6 +159,7 @@ pub(crate) fn hosts(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
             pairs.push((address, host, item_text(address)?));
         }
     }
+
     let mut list = Vec::new();
     for (item, host, address) in pairs {
         if host.is_empty() || host.contains([':', '=']) {
@@ -168,6 +172,7 @@ pub(crate) fn hosts(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
         origin.cx.allocate(entry.size(), &item.location)?;
         list.push(entry);
     }
+
     if matches!(node.value, Value::List(_) | Value::Map(_)) {
         node.value = list.into();
     }
@@ -254,7 +259,8 @@ pub(crate) fn external_name(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<(
     Ok(())
 }
 
-/// Returns whether a path is absolute on Unix or on Windows. The engine need not run on the client's system.
+/// Returns whether a path is absolute on Unix or on Windows. The engine need not run on the
+/// client's system.
 fn is_absolute(path: &str) -> bool {
     matches!(
         path.as_bytes(),
@@ -267,6 +273,7 @@ pub(crate) fn path(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     let Some(text) = node.as_str().filter(|text| !is_absolute(text)) else {
         return Ok(());
     };
+
     let home = ["HOME", "USERPROFILE"]
         .iter()
         .find_map(|name| origin.cx.options.environment.get(*name));

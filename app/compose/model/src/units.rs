@@ -1,6 +1,7 @@
 //! Sizes as Compose writes them, and readers of values with units.
 
-/// Parses a size in Docker's syntax, such as `512m`. A whole number without a unit can be negative: -1 means no limit.
+/// Parses a size in Docker's syntax, such as `512m`. A whole number without a unit can be negative:
+/// -1 means no limit.
 pub fn parse_bytes(text: &str) -> Option<i64> {
     text.parse()
         .ok()
@@ -39,8 +40,8 @@ pub(crate) mod de {
         let hosts = Vec::<String>::deserialize(from)?;
         Ok(hosts
             .iter()
-            .filter_map(|it| it.split_once('='))
-            .map(|it| (it.0.into(), it.1.into()))
+            .filter_map(|entry| entry.split_once('='))
+            .map(|(host, address)| (host.into(), address.into()))
             .collect())
     }
 }

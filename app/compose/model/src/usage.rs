@@ -1,4 +1,5 @@
-//! How a project uses its variables. With that, the environments of its services can be changed without its files.
+//! How a project uses its variables. With that, the environments of its services can be changed
+//! without its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,7 +18,8 @@ use crate::options::Options;
 pub struct Usage {
     /// Environments of the active services.
     pub services: BTreeMap<String, Environment>,
-    /// Variables that are used outside of `environment`, such as in `command`, `image` or a file with variables.
+    /// Variables that are used outside of `environment`, such as in `command`, `image` or a file
+    /// with variables.
     pub elsewhere: BTreeSet<String>,
     /// Values of the variables that the project names, if they are from the shell or a file.
     pub values: BTreeMap<String, String>,
@@ -31,7 +33,8 @@ pub struct Usage {
 pub struct Environment {
     /// Origin of each key.
     pub entries: BTreeMap<String, Entry>,
-    /// Whether `env_file` has the project's `.env`, so that each variable without an entry is passed on.
+    /// Whether `env_file` has the project's `.env`, so that each variable without an entry is
+    /// passed on.
     pub takes_all: bool,
     /// Keys that each `pre_start` hook sets itself, and so does not inherit from the service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -74,10 +77,11 @@ pub(crate) fn entry(cx: &mut Context<'_>, key: &str, node: &Node, variables: &Va
         return Entry::Variable;
     }
 
-    // An item of a list begins with its key. Another result means that an included project has its own variables.
+    // An item of a list begins with its key. Another result means that an included project has its
+    // own variables.
     let candidates = [written.strip_prefix(&format!("{key}=")), Some(written)];
     let gives_value =
-        |text: &&str| render(text, variables).is_ok_and(|it| node.as_str() == Some(&it));
+        |text: &&str| render(text, variables).is_ok_and(|value| node.as_str() == Some(&value));
     match candidates.into_iter().flatten().find(gives_value) {
         Some(template) => Entry::Template(template.to_owned()),
         None => {
@@ -105,7 +109,7 @@ impl Entry {
 impl Usage {
     /// Returns the variables that the project names.
     pub fn names(&self) -> BTreeSet<String> {
-        let entries = self.services.values().flat_map(|it| &it.entries);
+        let entries = self.services.values().flat_map(|service| &service.entries);
         entries
             .flat_map(|(key, entry)| entry.names(key))
             .chain(self.elsewhere.iter().cloned())

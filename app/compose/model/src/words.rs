@@ -1,7 +1,8 @@
 //! Splits a command that is written as one string into its arguments.
 
-/// Splits a command like Compose, which knows quotes and `\` but runs no shell. The command ends at the first `;`,
-/// `&`, `|`, `<` or `>` outside of quotes. Returns `None` if a quote is not closed, or a parenthesis is not quoted.
+/// Splits a command like Compose, which knows quotes and `\` but runs no shell. The command ends at
+/// the first `;`, `&`, `|`, `<` or `>` outside of quotes. Returns `None` if a quote is not closed,
+/// or a parenthesis is not quoted.
 pub fn split_words(text: &str) -> Option<Vec<String>> {
     split_until_operator(text).map(|(words, _)| words)
 }
@@ -10,7 +11,8 @@ pub fn split_words(text: &str) -> Option<Vec<String>> {
 pub(crate) fn split_until_operator(text: &str) -> Option<(Vec<String>, Option<char>)> {
     let mut words = Vec::new();
     let mut word = None::<String>;
-    // `quote` is removed from the word. `substitution` is the end of `$(…)` or of backticks, which stay in it.
+    // `quote` is removed from the word. `substitution` is the end of `$(…)` or of backticks, which
+    // stay in it.
     let mut quote = None;
     let mut substitution = None;
     let mut operator = None;

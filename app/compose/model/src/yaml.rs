@@ -1,4 +1,5 @@
-//! YAML as Compose reads it: aliases, merge keys, `!reset`, `!override`, and the scalars of Go's YAML library.
+//! YAML as Compose reads it: aliases, merge keys, `!reset`, `!override`, and the scalars of Go's
+//! YAML library.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -48,6 +49,7 @@ pub(crate) fn read(
         file,
         anchors: BTreeMap::new(),
     };
+
     let mut documents = Vec::new();
     loop {
         let (event, location) = reader.next()?;
@@ -95,6 +97,7 @@ impl<'a> Reader<'a, '_> {
             return Err(too_deep());
         }
         self.cx.allocate(NODE_SIZE, &location)?;
+
         let (mut parsed, anchor, tag) = match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let value = scalar(&text, style, tag.as_deref());
@@ -130,6 +133,7 @@ impl<'a> Reader<'a, '_> {
                 ));
             }
         };
+
         if depth + parsed.height > MAX_DEPTH {
             return Err(too_deep());
         }
@@ -172,6 +176,7 @@ impl<'a> Reader<'a, '_> {
                 mapping.node.value = entries.into();
                 return Ok(mapping);
             }
+
             let Value::String(key) = self.value(event, location.clone(), depth + 1)?.node.value
             else {
                 return Err(Diagnostic::new(
@@ -185,6 +190,7 @@ impl<'a> Reader<'a, '_> {
                     format!("the key {key:?} occurs twice; remove one"),
                 ));
             }
+
             let (event, _) = self.next()?;
             let mut value = self.value(event, location, depth + 1)?;
             mapping.height = mapping.height.max(value.height + 1);
@@ -195,14 +201,14 @@ impl<'a> Reader<'a, '_> {
                 add_missing(&mut entries, value.node)?;
                 continue;
             }
+
             self.cx.allocate(
                 value.resets.len() * (NODE_SIZE + key.len()),
                 &value.node.location,
             )?;
-            value
-                .resets
-                .iter_mut()
-                .for_each(|path| path.insert(0, key.clone()));
+            for path in &mut value.resets {
+                path.insert(0, key.clone());
+            }
             mapping.resets.append(&mut value.resets);
             if !value.is_reset {
                 entries.insert(key, value.node);
@@ -282,14 +288,16 @@ fn number(text: &str) -> Option<Value> {
         .into_iter()
         .find_map(|(prefix, radix)| {
             Some((
-                unsigned.strip_prefix(prefix).filter(|it| !it.is_empty())?,
+                unsigned
+                    .strip_prefix(prefix)
+                    .filter(|digits| !digits.is_empty())?,
                 radix,
             ))
         })
         .unwrap_or((&unsigned, 10));
-    if let Some(whole) = u64::from_str_radix(digits, radix)
-        .ok()
-        .filter(|_| !digits.starts_with('+'))
+
+    if !digits.starts_with('+')
+        && let Ok(whole) = u64::from_str_radix(digits, radix)
     {
         let whole = if text.starts_with('-') {
             -i128::from(whole)
@@ -304,7 +312,8 @@ fn number(text: &str) -> Option<Value> {
         .map(Value::Float)
 }
 
-/// Returns a date or a time in UTC as Go prints it, because that is what a container gets from Docker.
+/// Returns a date or a time in UTC as Go prints it, because that is what a container gets from
+/// Docker.
 fn timestamp(text: &str) -> Option<Value> {
     let (date, time) = text
         .strip_suffix('Z')
@@ -321,6 +330,7 @@ fn timestamp(text: &str) -> Option<Value> {
         };
         parts.len() == 3 && parts.iter().zip(limits).all(fits)
     };
+
     let is_timestamp = text.contains('T') == text.ends_with('Z')
         && is_valid(date, '-', [(4, 0, 9999), (2, 1, 12), (2, 1, 31)])
         && is_valid(time, ':', [(2, 0, 23), (2, 0, 59), (2, 0, 59)]);

@@ -1,8 +1,10 @@
-//! Loads the projects in `fixtures/`, mutations of them, and projects that are built to exhaust the loader.
+//! Loads the projects in `fixtures/`, mutations of them, and projects that are built to exhaust the
+//! loader.
 //!
-//! A case starts with `=== title`, and an optional line `$ VARIABLE=value --flag value service`. Each file starts with
-//! `--- path`, in the directory `/shop`. After `>>>` come the error, or the warnings and the values. These values, and
-//! whether there is an error, are those of `docker compose config --format json` 5.5.
+//! A case starts with `=== title`, and an optional line `$ VARIABLE=value --flag value service`.
+//! Each file starts with `--- path`, in the directory `/shop`. After `>>>` come the error, or the
+//! warnings and the values. These values, and whether there is an error, are those of
+//! `docker compose config --format json` 5.5.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "tests")]

@@ -1,4 +1,4 @@
-//! The top-level keys, and those of networks, volumes, secrets and configs.
+//! The top-level keys, and the keys of networks, volumes, secrets and configs.
 
 use super::Duplicates::Allowed;
 use super::Type::{self, *};
@@ -113,7 +113,7 @@ const MODEL: Type = Object(&[
 fn check_names(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     let is_valid = |name: &str| {
         name.bytes()
-            .all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     };
     match node
         .entries()
@@ -131,12 +131,12 @@ fn check_names(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
 fn volume(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     if let Some(mut device) = node
         .get("driver_opts")
-        .and_then(|it| it.get("device"))
+        .and_then(|options| options.get("device"))
         .cloned()
     {
         let written = device.as_str().map(str::to_owned);
         syntax::path(origin, &mut device)?;
-        // An empty value replaces that of an earlier file.
+        // An empty value replaces the value of an earlier file.
         let resolved = device
             .as_str()
             .filter(|path| written.as_deref() != Some(*path));
@@ -145,7 +145,7 @@ fn volume(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     if node.text("driver") == "local"
         && node
             .get("driver_opts")
-            .is_some_and(|it| it.text("o") == "bind")
+            .is_some_and(|options| options.text("o") == "bind")
     {
         node.select("driver_opts.device")
             .into_iter()
@@ -157,7 +157,10 @@ fn volume(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
 /// Replaces the address pools. A pool keeps the other keys of an earlier one with its subnet.
 fn merge_pools(earlier: &mut Node, later: &mut Node) {
     let mut pools = std::collections::BTreeMap::from_iter(
-        earlier.items().iter().map(|it| (it.text("subnet"), it)),
+        earlier
+            .items()
+            .iter()
+            .map(|pool| (pool.text("subnet"), pool)),
     );
     for pool in later.children_mut() {
         for (key, node) in pools

@@ -4,6 +4,15 @@ use super::{Origin, is_absolute, path};
 use crate::error::{Diagnostic, Result};
 use crate::node::{Map, Node, Value};
 
+/// Mistake in the short syntax of a volume.
+#[derive(Debug, thiserror::Error)]
+enum MountError {
+    #[error("a part is empty")]
+    EmptyPart,
+    #[error("it has too many colons")]
+    TooManyColons,
+}
+
 /// Converts an item of a service's `volumes`, and makes the source of a bind mount absolute.
 pub(crate) fn mount(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     if let Some(text) = node.as_str() {
@@ -13,6 +22,7 @@ pub(crate) fn mount(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
             Diagnostic::at(node, message)
         })?;
     }
+
     if let Some(Node {
         value: Value::String(target),
         ..
@@ -20,6 +30,7 @@ pub(crate) fn mount(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
     {
         *target = clean(target);
     }
+
     if node.text("type") != "bind" {
         return Ok(());
     }
@@ -29,6 +40,7 @@ pub(crate) fn mount(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
             "a bind mount needs a `source`; add it",
         ));
     };
+
     let relative = source
         .as_str()
         .filter(|text| !is_absolute(text))
@@ -54,6 +66,7 @@ pub(crate) fn device(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
             return Err(Diagnostic::at(node, message));
         }
     };
+
     node.value = Value::Null;
     node.set("source", source);
     node.set("target", if target.is_empty() { source } else { target });
@@ -61,7 +74,7 @@ pub(crate) fn device(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
     Ok(())
 }
 
-fn parse(text: &str, item: &Node) -> Result<Node, &'static str> {
+fn parse(text: &str, item: &Node) -> Result<Node, MountError> {
     let mut mount = item.with(Value::Null);
     let sections = if text.len() <= 2 {
         vec![text]
@@ -69,12 +82,13 @@ fn parse(text: &str, item: &Node) -> Result<Node, &'static str> {
         split(text)
     };
     let (source, target, options) = match sections[..] {
-        _ if sections.contains(&"") => return Err("a part is empty"),
+        _ if sections.contains(&"") => return Err(MountError::EmptyPart),
         [target] => ("", target, ""),
         [source, target] => (source, target, ""),
         [source, target, options] => (source, target, options),
-        _ => return Err("it has too many colons"),
+        _ => return Err(MountError::TooManyColons),
     };
+
     let is_path =
         source.starts_with(['.', '/', '~']) || source.starts_with("\\\\") || source.contains(':');
     let kind = if is_path { "bind" } else { "volume" };
@@ -86,6 +100,7 @@ fn parse(text: &str, item: &Node) -> Result<Node, &'static str> {
     if text.len() > 2 {
         mount.set(kind, Map::new());
     }
+
     for option in options.split(',') {
         let (section, key, value) = match option {
             "ro" | "rw" => {

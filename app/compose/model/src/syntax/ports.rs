@@ -1,4 +1,5 @@
-//! The short syntax of ports: `[[ADDRESS:][PUBLISHED]:]TARGET[/PROTOCOL]`, where both ports can be ranges.
+//! The short syntax of ports: `[[ADDRESS:][PUBLISHED]:]TARGET[/PROTOCOL]`, where both ports can be
+//! ranges.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -6,6 +7,21 @@ use std::ops::RangeInclusive;
 use super::{Origin, without_brackets};
 use crate::error::{Diagnostic, Result};
 use crate::node::{Node, Value};
+
+/// Mistake in the short syntax of a port.
+#[derive(Debug, thiserror::Error)]
+enum PortError {
+    #[error("the protocol is not tcp, udp or sctp")]
+    Protocol,
+    #[error("the address is not an IP address")]
+    Address,
+    #[error("the container's port is not a number up to 65535, or a range")]
+    Target,
+    #[error("the published port is not a number up to 65535, or a range")]
+    Published,
+    #[error("the ranges have different lengths")]
+    RangeLengths,
+}
 
 /// Converts the items of `ports`. A range of container ports becomes one item for each port.
 pub(crate) fn ports(origin: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> {
@@ -42,26 +58,29 @@ pub(crate) fn ip_address(_: &mut Origin<'_, '_>, node: &mut Node) -> Result<()> 
     }
 }
 
-fn parse(text: &str, item: &Node) -> Result<Vec<Node>, &'static str> {
+fn parse(text: &str, item: &Node) -> Result<Vec<Node>, PortError> {
     let mut parts = text.rsplitn(3, ':');
-    let [target, published, address] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let target = parts.next().unwrap_or_default();
+    let published = parts.next().unwrap_or_default();
+    let address = parts.next().unwrap_or_default();
+
     let (target, protocol) = target.split_once('/').unwrap_or((target, ""));
     let protocol = ["tcp", "udp", "sctp"]
         .into_iter()
         .find(|known| protocol.is_empty() || protocol.eq_ignore_ascii_case(known))
-        .ok_or("the protocol is not tcp, udp or sctp")?;
+        .ok_or(PortError::Protocol)?;
+
     let address = without_brackets(address);
     if !address.is_empty() && address.parse::<IpAddr>().is_err() {
-        return Err("the address is not an IP address");
+        return Err(PortError::Address);
     }
-    let mut targets =
-        range(target).ok_or("the container's port is not a number up to 65535, or a range")?;
+
+    let mut targets = range(target).ok_or(PortError::Target)?;
     let published = match published {
         "" => None,
-        _ => Some(
-            range(published).ok_or("the published port is not a number up to 65535, or a range")?,
-        ),
+        _ => Some(range(published).ok_or(PortError::Published)?),
     };
+
     let first = *targets.start();
     let count = targets.len();
     if count > 1
@@ -69,8 +88,9 @@ fn parse(text: &str, item: &Node) -> Result<Vec<Node>, &'static str> {
             .as_ref()
             .is_some_and(|published| published.len() != count)
     {
-        return Err("the ranges have different lengths");
+        return Err(PortError::RangeLengths);
     }
+
     let mut sorted = Vec::from_iter(&mut targets);
     sorted.sort_by_cached_key(u16::to_string);
     let long_syntax = |target: u16| {
