@@ -1,4 +1,5 @@
-//! Values and routes for the variables of Coolify's templates, such as `SERVICE_PASSWORD_DB` and `SERVICE_URL_WEB_3000`.
+//! Values and routes for the variables of Coolify's templates, such as `SERVICE_PASSWORD_DB` and
+//! `SERVICE_URL_WEB_3000`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -24,7 +25,8 @@ const SYMBOLS: &str = "-_";
 pub struct Generator<'a> {
     /// Name, namespace, hosts and issuer of the App.
     pub options: &'a Options,
-    /// Key of the App, from which random values are derived. So they outlast its revisions and the App itself.
+    /// Key of the App, from which random values are derived. So they outlast its revisions and the
+    /// App itself.
     pub key: &'a [u8],
     /// Values of earlier deployments. They stay if the key is replaced.
     pub earlier: &'a BTreeMap<String, String>,
@@ -37,7 +39,8 @@ pub fn wildcard_domain(address: Ipv4Addr) -> String {
     format!("orlop-{}.sslip.io", address.to_string().replace('.', "-"))
 }
 
-/// Returns the label and the port of a variable for a host: `web` and 3000 for `SERVICE_URL_WEB_3000`.
+/// Returns the label and the port of a variable for a host: `web` and 3000 for
+/// `SERVICE_URL_WEB_3000`.
 pub fn host_variable(name: &str) -> Option<(String, Option<u16>)> {
     let (_, rest) = split_generated(name).filter(|(sort, _)| matches!(*sort, "FQDN" | "URL"))?;
     let with_port = rest
@@ -47,7 +50,8 @@ pub fn host_variable(name: &str) -> Option<(String, Option<u16>)> {
     Some((object_name(label), port))
 }
 
-/// Returns whether a variable is generated, and keeps its first value. Hosts and Supabase's keys follow other settings.
+/// Returns whether a variable is generated, and keeps its first value. Hosts and Supabase's keys
+/// follow other settings.
 pub fn is_kept(name: &str) -> bool {
     split_generated(name).is_some_and(|(sort, _)| {
         !matches!(sort, "FQDN" | "URL" | "SUPABASEANON" | "SUPABASESERVICE")
@@ -74,7 +78,8 @@ pub(crate) fn label_of(route: &Route) -> String {
     host_variable(&route.variable).unwrap_or_default().0
 }
 
-/// Returns the route that a key of an environment declares, without its host. A variable that is set declares none.
+/// Returns the route that a key of an environment declares, without its host. A variable that is
+/// set declares none.
 fn declared(
     project: &Project,
     service: &Service,
@@ -83,6 +88,7 @@ fn declared(
 ) -> Option<Route> {
     let (label, port) = host_variable(key)?;
     let value = service.environment.get(key)?.as_ref()?;
+
     let usage = &project.usage;
     let used = usage
         .services
@@ -100,7 +106,11 @@ fn declared(
         && (port.is_some() || label == object_name(&service.name) || usage.names().contains(key));
     let path = if has_path { value.as_str() } else { "/" };
     let source = source.filter(|(other, _)| *other == label);
-    (has_path || source.is_some()).then(|| Route {
+    if !has_path && source.is_none() {
+        return None;
+    }
+
+    Some(Route {
         service: service.name.clone(),
         variable: key.to_owned(),
         port: port.or(source.and_then(|(_, port)| port)),
@@ -112,7 +122,8 @@ fn declared(
 // === impl Generator ===
 
 impl Generator<'_> {
-    /// Returns the values of variables. `project` has the routes and the other variables, as far as they are known.
+    /// Returns the values of variables. `project` has the routes and the other variables, as far as
+    /// they are known.
     pub fn values(&self, names: &BTreeSet<String>, project: &Project) -> BTreeMap<String, String> {
         names
             .iter()
@@ -151,11 +162,12 @@ impl Generator<'_> {
             let chosen = self
                 .chosen_hosts(project, route)
                 .into_iter()
-                .find(|host| hosts.values().all(|it| it != host));
+                .find(|host| hosts.values().all(|other| other != host));
             if let Some(host) = chosen {
                 hosts.entry(label_of(route)).or_insert(host);
             }
         }
+
         for route in &mut routes {
             let label = label_of(route);
             route.host = hosts
@@ -170,9 +182,13 @@ impl Generator<'_> {
     pub fn add_routes(&self, project: &mut Project, routes: Vec<Route>) {
         project.routes = routes;
 
-        // A service that repeats the variable of another service has no route, but needs the same value.
+        // A service that repeats the variable of another service has no route, but needs the same
+        // value.
         let mut services = project.services.clone();
-        for (key, value) in services.values_mut().flat_map(|it| &mut it.environment) {
+        for (key, value) in services
+            .values_mut()
+            .flat_map(|service| &mut service.environment)
+        {
             let (Some((label, _)), Some(value)) = (host_variable(key), value) else {
                 continue;
             };
@@ -187,25 +203,26 @@ impl Generator<'_> {
         project.services = services;
     }
 
-    /// Returns the hosts that the user has given to the service of a route, and then those that name no service.
+    /// Returns the hosts that the user has given to the service of a route, and then the hosts that
+    /// name no service.
     fn chosen_hosts(&self, project: &Project, route: &Route) -> Vec<String> {
-        let flags = self
-            .options
-            .hosts
-            .iter()
-            .filter(|it| it.port.is_none() || route.port.is_none() || it.port == route.port);
+        let flags =
+            self.options.hosts.iter().filter(|flag| {
+                flag.port.is_none() || route.port.is_none() || flag.port == route.port
+            });
         let own = flags
             .clone()
-            .filter(|it| it.service.as_ref() == Some(&route.service));
+            .filter(|flag| flag.service.as_ref() == Some(&route.service));
+
         let node = project
             .source
             .find(&["services", &route.service, EXTENSION, "host"]);
         let written =
             node.and_then(|node| names::hostname(node.items().first().unwrap_or(node).as_str()?));
-        let general = flags.filter(|it| it.service.is_none());
-        own.map(|it| it.host.clone())
+        let general = flags.filter(|flag| flag.service.is_none());
+        own.map(|flag| flag.host.clone())
             .chain(written)
-            .chain(general.map(|it| it.host.clone()))
+            .chain(general.map(|flag| flag.host.clone()))
             .collect()
     }
 
@@ -223,19 +240,18 @@ impl Generator<'_> {
 
     fn host(&self, name: &str, project: &Project) -> Option<String> {
         let (label, _) = host_variable(name)?;
-        let route = project
-            .routes
-            .iter()
-            .find(|it| host_variable(&it.variable).is_some_and(|it| it.0 == label));
-        let only = self
-            .options
-            .hosts
-            .first()
-            .filter(|_| project.routes.is_empty() && !project.services.is_empty());
-        let host = route
-            .map(|it| it.host.clone())
-            .or(only.map(|it| it.host.clone()));
-        Some(host.unwrap_or_else(|| self.default_host(&label)))
+        if let Some(route) = project.routes.iter().find(|route| label_of(route) == label) {
+            return Some(route.host.clone());
+        }
+
+        // In a loaded project without routes, all variables get the first `--host`.
+        if project.routes.is_empty()
+            && !project.services.is_empty()
+            && let Some(flag) = self.options.hosts.first()
+        {
+            return Some(flag.host.clone());
+        }
+        Some(self.default_host(&label))
     }
 
     fn value(&self, name: &str, project: &Project) -> Option<String> {
@@ -249,10 +265,8 @@ impl Generator<'_> {
                     .find(&[EXTENSION, "issuer"])
                     .and_then(|node| node.as_str());
                 let is_secure = has_certificate(&host, self.options.issuer.as_deref().or(written));
-                Some(format!(
-                    "{}://{host}",
-                    if is_secure { "https" } else { "http" }
-                ))
+                let scheme = if is_secure { "https" } else { "http" };
+                Some(format!("{scheme}://{host}"))
             }
             "SUPABASEANON" | "SUPABASESERVICE" => {
                 let secret = project
@@ -260,30 +274,28 @@ impl Generator<'_> {
                     .get(JWT_SECRET)
                     .cloned()
                     .or(self.value(JWT_SECRET, project))?;
-                Some(supabase_key(
-                    if sort == "SUPABASEANON" {
-                        "anon"
-                    } else {
-                        "service_role"
-                    },
-                    &secret,
-                ))
+                let role = if sort == "SUPABASEANON" {
+                    "anon"
+                } else {
+                    "service_role"
+                };
+                Some(supabase_key(role, &secret))
             }
-            _ => Some(
-                self.earlier
-                    .get(name)
-                    .cloned()
-                    .unwrap_or_else(|| self.random(name, sort, rest)),
-            ),
+            _ => match self.earlier.get(name) {
+                Some(earlier) => Some(earlier.clone()),
+                None => Some(self.random(name, sort, rest)),
+            },
         }
     }
 
-    /// Derives a value from the key. A change of this function would replace the passwords of existing databases.
+    /// Derives a value from the key. A change of this function would replace the passwords of
+    /// existing databases.
     fn random(&self, name: &str, sort: &str, rest: &str) -> String {
         let length = [64_usize, 128]
             .into_iter()
-            .find(|it| rest.starts_with(&format!("{it}_")))
+            .find(|length| rest.starts_with(&format!("{length}_")))
             .unwrap_or(32);
+
         let key = hmac::Key::new(hmac::HMAC_SHA512, self.key);
         let block = |index: u8| {
             hmac::sign(&key, format!("variable {index} {name}").as_bytes())

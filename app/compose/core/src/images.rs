@@ -21,7 +21,9 @@ pub(crate) fn resolve<'a>(cx: &mut Context<'a>) -> BTreeMap<&'a str, Image> {
     for service in project.services.values() {
         add_build(cx, service, 0);
     }
-    let image_of = |service: &'a Service| {
+
+    let mut images = BTreeMap::new();
+    for service in project.services.values() {
         let key = Key::of(service);
         let policy = pull_policy(cx, service);
         let image = match (&service.build, &service.image) {
@@ -34,12 +36,13 @@ pub(crate) fn resolve<'a>(cx: &mut Context<'a>) -> BTreeMap<&'a str, Image> {
                 Image::default()
             }
         };
-        (service.name.as_str(), image)
-    };
-    project.services.values().map(image_of).collect()
+        images.insert(service.name.as_str(), image);
+    }
+    images
 }
 
-/// Returns `AppSpec::follow`. A tag has one digest in an App, so the services that use it must agree.
+/// Returns `AppSpec::follow`. A tag has one digest in an App, so the services that use it must
+/// agree.
 pub(crate) fn followed_tags(cx: &mut Context<'_>) -> BTreeMap<String, FollowedTag> {
     let project = cx.project;
     let mut tags = BTreeMap::<&str, (&str, Option<FollowedTag>)>::new();
@@ -65,8 +68,11 @@ pub(crate) fn followed_tags(cx: &mut Context<'_>) -> BTreeMap<String, FollowedTa
             }
             continue;
         };
+
         let earlier = tags.insert(reference, (service.name.as_str(), tag));
-        if let Some((other, _)) = earlier.filter(|(_, its)| *its != tag) {
+        if let Some((other, other_tag)) = earlier
+            && other_tag != tag
+        {
             let advice = "give both the same follow and pull_refresh_after";
             cx.refuse(
                 &key,
@@ -77,12 +83,14 @@ pub(crate) fn followed_tags(cx: &mut Context<'_>) -> BTreeMap<String, FollowedTa
             cx.warn(&key, "only orlop deploy obeys this");
         }
     }
+
     tags.into_iter()
         .filter_map(|(reference, (_, tag))| Some((reference.to_owned(), tag?)))
         .collect()
 }
 
-/// Returns the image with a reference of the project. As in Docker, that can be the `image` of a service with `build`.
+/// Returns the image with a reference of the project. As in Docker, that can be the `image` of a
+/// service with `build`.
 pub(crate) fn named(cx: &mut Context<'_>, reference: &str, policy: PullPolicy) -> Image {
     let without_tag = |name: &str| name.strip_suffix(":latest").unwrap_or(name).to_owned();
     let mut builders = cx
@@ -90,11 +98,12 @@ pub(crate) fn named(cx: &mut Context<'_>, reference: &str, policy: PullPolicy) -
         .services
         .values()
         .filter(|service| service.build.is_some());
-    if let Some(builder) =
-        builders.find(|it| it.image.as_deref().map(without_tag) == Some(without_tag(reference)))
+    if let Some(builder) = builders
+        .find(|service| service.image.as_deref().map(without_tag) == Some(without_tag(reference)))
     {
         return built(cx, builder);
     }
+
     let greatest = cx
         .requirements
         .images
@@ -114,23 +123,24 @@ pub(crate) fn in_cluster(cx: &Context<'_>, repository: &str) -> String {
 
 fn built(cx: &mut Context<'_>, service: &Service) -> Image {
     let tag = in_cluster(cx, &object_name(&service.name));
-    pinned(cx, &tag).unwrap_or_else(|| {
-        if !cx.options.plain {
-            return Image {
-                reference: tag,
-                config: None,
-            };
-        }
-        let reference = service.image.clone().unwrap_or(tag);
-        cx.warn(
-            &Key::of(service).at("build"),
-            format!("is not run; build and push the image {reference}"),
-        );
-        Image {
-            reference,
+    if let Some(image) = pinned(cx, &tag) {
+        return image;
+    }
+    if !cx.options.plain {
+        return Image {
+            reference: tag,
             config: None,
-        }
-    })
+        };
+    }
+    let reference = service.image.clone().unwrap_or(tag);
+    cx.warn(
+        &Key::of(service).at("build"),
+        format!("is not run; build and push the image {reference}"),
+    );
+    Image {
+        reference,
+        config: None,
+    }
 }
 
 fn pinned(cx: &mut Context<'_>, reference: &str) -> Option<Image> {
@@ -152,16 +162,16 @@ fn pull_policy(cx: &mut Context<'_>, service: &Service) -> PullPolicy {
         ("refresh", None) => return PullPolicy::Always,
         _ => return PullPolicy::Missing,
     };
-    parse_compose_duration(period)
-        .map(PullPolicy::After)
-        .unwrap_or_else(|| {
-            let message = format!("{period:?} is not a period; write it like 12h or 1w3d");
-            cx.refuse(&Key::of(service).at(name), message);
-            PullPolicy::Missing
-        })
+
+    let Some(duration) = parse_compose_duration(period) else {
+        let message = format!("{period:?} is not a period; write it like 12h or 1w3d");
+        cx.refuse(&Key::of(service).at(name), message);
+        return PullPolicy::Missing;
+    };
+    PullPolicy::After(duration)
 }
 
-/// Adds the build of a service, after those whose images it uses.
+/// Adds the build of a service, after the builds whose images it uses.
 fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
     let Some(build) = &service.build else { return };
     let key = Key::of(service).at("build");
@@ -169,7 +179,7 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
         .requirements
         .builds
         .iter()
-        .any(|it| it.services.contains(&service.name))
+        .any(|added| added.services.contains(&service.name))
     {
         return;
     }
@@ -178,6 +188,7 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
         cx.refuse(&key.at("additional_contexts"), message);
         return;
     }
+
     match build.network.as_deref() {
         None | Some("default") => {}
         Some("none") => cx.warn(
@@ -196,6 +207,7 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
     if !build.no_cache_filter.is_empty() {
         cx.warn(&key.at("no_cache_filter"), "applies to all stages");
     }
+
     let context = PathBuf::from(&build.context);
     let directories = build
         .additional_contexts
@@ -224,16 +236,17 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
         no_cache: build.no_cache || !build.no_cache_filter.is_empty(),
         pull: build.pull,
     };
+
     let tags = tags(cx, service, build, &key);
     let builds = &mut cx.requirements.builds;
-    let is_equal = |it: &Build| {
+    let is_equal = |other: &Build| {
         Build {
             services: Vec::new(),
             tags: Vec::new(),
-            ..it.clone()
+            ..other.clone()
         } == wanted
     };
-    if let Some(shared) = builds.iter_mut().find(|it| is_equal(it)) {
+    if let Some(shared) = builds.iter_mut().find(|other| is_equal(other)) {
         shared.services.push(service.name.clone());
         let new: Vec<String> = tags
             .into_iter()
@@ -241,12 +254,14 @@ fn add_build(cx: &mut Context<'_>, service: &Service, depth: usize) {
             .collect();
         shared.tags.extend(new);
     } else {
-        (wanted.services, wanted.tags) = (vec![service.name.clone()], tags);
+        wanted.services = vec![service.name.clone()];
+        wanted.tags = tags;
         builds.push(wanted);
     }
 }
 
-/// Each service has a repository of its own, so that its objects do not depend on the names of other services.
+/// Each service has a repository of its own, so that its objects do not depend on the names of
+/// other services.
 fn tags(
     cx: &mut Context<'_>,
     service: &Service,
@@ -256,12 +271,9 @@ fn tags(
     let mut tags = vec![in_cluster(cx, &object_name(&service.name))];
     for (index, tag) in build.tags.iter().enumerate() {
         let namespace = &cx.options.namespace;
-        match ImageName::parse_short(tag, namespace)
-            .ok()
-            .filter(|name| name.namespace == *namespace)
-        {
-            Some(name) => tags.push(name.to_string()),
-            None => cx.warn(
+        match ImageName::parse_short(tag, namespace) {
+            Ok(name) if name.namespace == *namespace => tags.push(name.to_string()),
+            _ => cx.warn(
                 &key.at("tags").at(index),
                 "is ignored: images are stored in the App's namespace",
             ),
@@ -293,17 +305,13 @@ fn build_secrets(
     let mut secrets = BTreeMap::new();
     for (index, reference) in build.secrets.iter().enumerate() {
         let secret = cx.project.secrets.get(&reference.source);
-        let file = secret.and_then(|it| it.file.clone()).map(BuildSecret::File);
+        let file = secret
+            .and_then(|secret| secret.file.clone())
+            .map(BuildSecret::File);
         match file.or_else(|| secret?.environment.clone().map(BuildSecret::Variable)) {
             Some(origin) => {
-                secrets.insert(
-                    reference
-                        .target
-                        .as_ref()
-                        .unwrap_or(&reference.source)
-                        .clone(),
-                    origin,
-                );
+                let id = reference.target.as_ref().unwrap_or(&reference.source);
+                secrets.insert(id.clone(), origin);
             }
             None => cx.refuse(
                 &key.at("secrets").at(index),

@@ -44,23 +44,24 @@ pub(crate) fn check(cx: &mut Context<'_>) {
     let services = project
         .services
         .iter()
-        .map(|(name, it)| ("services", name, &it.source));
+        .map(|(name, service)| ("services", name, &service.source));
     let networks = project
         .networks
         .iter()
-        .map(|(name, it)| ("networks", name, &it.source));
+        .map(|(name, network)| ("networks", name, &network.source));
     let volumes = project
         .volumes
         .iter()
-        .map(|(name, it)| ("volumes", name, &it.source));
+        .map(|(name, volume)| ("volumes", name, &volume.source));
     let secrets = project
         .secrets
         .iter()
-        .map(|(name, it)| ("secrets", name, &it.source));
+        .map(|(name, secret)| ("secrets", name, &secret.source));
     let configs = project
         .configs
         .iter()
-        .map(|(name, it)| ("configs", name, &it.source));
+        .map(|(name, config)| ("configs", name, &config.source));
+
     for (section, name, node) in services
         .chain(networks)
         .chain(volumes)
@@ -84,9 +85,11 @@ fn check_below(cx: &mut Context<'_>, parent: &Key<'_>, pattern: &str) {
     {
         return;
     }
+
     for item in parent.items() {
         check_below(cx, &item, pattern);
     }
+
     // The loader keeps what is not part of Compose under names that start with `#`.
     for (name, key) in parent
         .entries()

@@ -48,10 +48,9 @@ pub(crate) fn check_options(cx: &mut Context<'_>, key: &Key<'_>, network: &Netwo
         message =
             "is ignored: a service has its fixed address, or one from the DHCP server of the LAN";
     }
-    ignored
-        .iter()
-        .filter(|key| key.is_set())
-        .for_each(|key| cx.warn(key, message));
+    for key in ignored.iter().filter(|key| key.is_set()) {
+        cx.warn(key, message);
+    }
 }
 
 /// Gives a pod an interface in each of its macvlan networks.
@@ -62,20 +61,25 @@ pub(crate) fn attach<'a>(
 ) {
     let project = cx.project;
     let service = workload.main.service;
-    // As in Docker, the MAC address of the service is that of its first network.
+    // As in Docker, the MAC address of the service applies to its first network.
     let mut service_mac = Some(workload.key().at("mac_address")).filter(Key::is_set);
     let mut selections = Vec::new();
     let mut configs = String::new();
 
     for name in service.networks.keys() {
         let key = workload.key().at("networks").at(name);
-        let Some(network) = project.networks.get(name).filter(|it| is_macvlan(it)) else {
-            let keys = ["ipv4_address", "ipv6_address", "mac_address"].map(|it| key.at(it));
-            keys.iter()
-                .filter(|key| key.is_set())
-                .for_each(|key| cx.refuse(key, NEEDS_MACVLAN));
+        let Some(network) = project
+            .networks
+            .get(name)
+            .filter(|network| is_macvlan(network))
+        else {
+            let keys = ["ipv4_address", "ipv6_address", "mac_address"].map(|field| key.at(field));
+            for key in keys.iter().filter(|key| key.is_set()) {
+                cx.refuse(key, NEEDS_MACVLAN);
+            }
             continue;
         };
+
         let network_key = Key::new(&network.source, format!("networks.{name}"));
         let ips = fixed_addresses(cx, &key, &network_key);
         let mac = text(&key.at("mac_address")).or_else(|| text(&service_mac.take()?));
@@ -94,12 +98,13 @@ pub(crate) fn attach<'a>(
         let parsed = cni_core::selections(&json!([selection]).to_string());
         if let Err(error) = parsed.and_then(|all| {
             all.iter()
-                .try_for_each(|it| Attachment::new(it, &config, [0; 6]).map(drop))
+                .try_for_each(|selection| Attachment::new(selection, &config, [0; 6]).map(drop))
         }) {
             cx.refuse(&key, error);
         }
 
-        // Services share a definition. One with the same name and another configuration is refused.
+        // Services share a definition. A definition with the same name and another configuration is
+        // refused.
         let added = cx.objects.get(&(DEFINITION.1, definition.clone()));
         if added.is_none_or(|(object, _)| object["spec"]["config"] != config) {
             cx.add(
@@ -118,10 +123,10 @@ pub(crate) fn attach<'a>(
         .iter()
         .skip(1)
         .map(|member| Key::of(member.service).at("mac_address"));
-    joined
-        .chain(service_mac)
-        .filter(Key::is_set)
-        .for_each(|key| cx.refuse(&key, NEEDS_MACVLAN));
+    for key in joined.chain(service_mac).filter(Key::is_set) {
+        cx.refuse(&key, NEEDS_MACVLAN);
+    }
+
     if !selections.is_empty() {
         template
             .annotations

@@ -61,6 +61,7 @@ pub(crate) fn members<'a>(
         };
         members.insert(name.as_str(), member);
     }
+
     apply_options(cx, &mut members);
     let project = cx.project;
     for route in &project.routes {
@@ -80,6 +81,7 @@ pub(crate) fn members<'a>(
         let name = &member.service.name;
         member.hosts.sort();
         member.hosts.dedup();
+
         // Services can share a host whose routes have different paths.
         for host in &member.hosts {
             for path in paths(&project.routes, name, host) {
@@ -91,6 +93,7 @@ pub(crate) fn members<'a>(
                 }
             }
         }
+
         if member.hosts.is_empty() {
             member.http_port = None;
             if member.idle.take().is_some() {
@@ -98,17 +101,13 @@ pub(crate) fn members<'a>(
                     "only requests at the gateway start a service; add x-orlop.host or --host";
                 cx.refuse(&key.at("idle"), message);
             }
-            member
-                .ports
-                .unpublished
-                .iter()
-                .for_each(|(key, reason)| cx.warn(key, reason));
+            for (key, reason) in &member.ports.unpublished {
+                cx.warn(key, reason);
+            }
         } else {
-            member.http_port = Some(
-                member
-                    .http_port
-                    .unwrap_or_else(|| http_port(cx, member, &key)),
-            );
+            if member.http_port.is_none() {
+                member.http_port = Some(http_port(cx, member, &key));
+            }
             leave_ports_to_gateway(cx, member, &key);
         }
     }
@@ -137,6 +136,7 @@ fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>)
         .map(|route| route.service.clone())
         .or_else(|| default_service(members));
     let names = members.keys().copied().collect::<Vec<_>>().join(", ");
+
     let mut replaced = BTreeSet::new();
     for option in &cx.options.hosts {
         let host = &option.host;
@@ -147,16 +147,17 @@ fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>)
             .map(|route| route.service.as_str());
         let name = option.service.as_deref().or(routed).or(default.as_deref());
         let Some(member) = name.and_then(|name| members.get_mut(name)) else {
-            let problem = name.map_or_else(
-                || "several services could get the requests".to_owned(),
-                |name| format!("there is no active service {name}"),
-            );
+            let problem = match name {
+                Some(name) => format!("there is no active service {name}"),
+                None => "several services could get the requests".to_owned(),
+            };
             let message = format!(
                 "--host {host}: {problem}; write --host SERVICE={host} with one of {names}"
             );
             cx.refuse(&Key::default(), message);
             continue;
         };
+
         if replaced.insert(name) {
             member.hosts.clear();
         }
@@ -165,23 +166,25 @@ fn apply_options(cx: &mut Context<'_>, members: &mut BTreeMap<&str, Member<'_>>)
     }
 }
 
-/// Returns the service that `--host` means: the only one that meets the first of some conditions that any meets.
+/// Returns the service that `--host` means. The first condition that any service meets decides, and
+/// only one service may meet it.
 fn default_service(members: &BTreeMap<&str, Member<'_>>) -> Option<String> {
     let conditions: [fn(&Member<'_>) -> bool; 5] = [
-        |it| !it.hosts.is_empty() || it.http_port.is_some(),
-        |it| {
+        |member| !member.hosts.is_empty() || member.http_port.is_some(),
+        |member| {
             GATEWAY_PORTS
                 .iter()
-                .any(|port| it.ports.published.contains_key(&(*port, TCP)))
+                .any(|port| member.ports.published.contains_key(&(*port, TCP)))
         },
-        |it| !it.ports.published_targets().is_empty(),
-        |it| !it.ports.declared.is_empty(),
+        |member| !member.ports.published_targets().is_empty(),
+        |member| !member.ports.declared.is_empty(),
         |_| true,
     ];
+
     let matching = |condition: fn(&Member<'_>) -> bool| {
         members
             .values()
-            .filter(|it| condition(it))
+            .filter(|member| condition(member))
             .collect::<Vec<_>>()
     };
     match conditions
@@ -203,7 +206,7 @@ fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> 
         ports
             .published
             .get(&(HTTP_PORT, TCP))
-            .map(|it| it.target)
+            .map(|published| published.target)
             .into_iter()
             .collect(),
         ports.published_targets(),
@@ -214,6 +217,7 @@ fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> 
         .into_iter()
         .find(|ports| !ports.is_empty())
         .unwrap_or_default();
+
     let remedy = format!(
         "name it in x-orlop.port, or with --host {}:PORT=HOST",
         member.service.name
@@ -221,9 +225,18 @@ fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> 
     match found.first() {
         Some(port) if found.len() == 1 => return *port,
         Some(_) if found.contains(&HTTP_PORT) => {}
-        first if cx.project.routes.iter().any(|route| route.service == member.service.name) => {
+        first
+            if cx
+                .project
+                .routes
+                .iter()
+                .any(|route| route.service == member.service.name) =>
+        {
             let port = first.copied().unwrap_or(HTTP_PORT);
-            cx.warn(&extension.at("port"), format!("requests go to port {port}; if that is wrong, {remedy}"));
+            cx.warn(
+                &extension.at("port"),
+                format!("requests go to port {port}; if that is wrong, {remedy}"),
+            );
             return port;
         }
         Some(_) => cx.refuse(
@@ -234,10 +247,13 @@ fn http_port(cx: &mut Context<'_>, member: &Member<'_>, extension: &Key<'_>) -> 
             let message = format!("neither the service nor its image has a port; {remedy}");
             cx.refuse(&extension.at("port"), message);
         }
-        None => cx.warn(
-            &extension.at("port"),
-            format!("the image's ports are unknown, so requests go to port 80; if that is wrong, {remedy}"),
-        ),
+        None => {
+            let problem = "the image's ports are unknown, so requests go to port 80";
+            cx.warn(
+                &extension.at("port"),
+                format!("{problem}; if that is wrong, {remedy}"),
+            );
+        }
     }
     HTTP_PORT
 }

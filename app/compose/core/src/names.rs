@@ -1,15 +1,17 @@
-//! Kubernetes' names for those of Compose. Each depends only on the name that it stands for.
+//! Translates the names of Compose into Kubernetes names. Each result depends only on the name that
+//! it stands for.
 
 use api::names::{is_dns1123_subdomain, is_label_value};
 use oci::Digest;
 
-/// Maximum length of an object's name. The rest of a DNS label is for suffixes, such as the revision of a Job.
+/// Maximum length of an object's name. The rest of a DNS label is for suffixes, such as the
+/// revision of a Job.
 const MAX_LENGTH: usize = 48;
 /// Number of hexadecimal digits that tell shortened names apart.
 const HASH_LENGTH: usize = 6;
 
-/// Returns the name of the objects and the container of a service, or of the claim of a volume: a DNS label that starts
-/// with a letter.
+/// Returns the name of the objects and the container of a service, or of the claim of a volume: a
+/// DNS label that starts with a letter.
 pub fn object_name(name: &str) -> String {
     let replaced = name
         .to_ascii_lowercase()
@@ -25,7 +27,8 @@ pub fn object_name(name: &str) -> String {
     }
 }
 
-/// Returns the value of [`SERVICE_LABEL`](api_typed::app::SERVICE_LABEL) for a service: its name, if a label can have it.
+/// Returns the value of [`SERVICE_LABEL`](api_typed::app::SERVICE_LABEL) for a service: its name,
+/// if a label can have it.
 pub fn service_label(name: &str) -> String {
     if is_label_value(name) {
         name.to_owned()

@@ -10,7 +10,8 @@ use crate::names::object_name;
 use crate::template::Template;
 use crate::workload::Workload;
 
-/// Start of the label of the pods of a network that other projects can join. Its name in Docker follows.
+/// Start of the label of the pods of a network that other projects can join. Its name in Docker
+/// follows.
 const SHARED: &str = "shared-network.app.orlop.dev/";
 const POLICY: (&str, &str) = ("networking.k8s.io/v1", "NetworkPolicy");
 
@@ -31,6 +32,7 @@ pub(crate) fn add_policies(cx: &mut Context<'_>) {
                 "is ignored: networks are NetworkPolicies, and have no driver",
             ),
         }
+
         macvlan::check_options(cx, &key, network);
         if network.external {
             cx.warn(
@@ -38,6 +40,7 @@ pub(crate) fn add_policies(cx: &mut Context<'_>) {
                 "the services of another project have the names SERVICE.PROJECT",
             );
         }
+
         if !has_policies(cx) {
             continue;
         }
@@ -48,20 +51,27 @@ pub(crate) fn add_policies(cx: &mut Context<'_>) {
                 json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {label: "true"}}}),
             );
         }
-        // Policies add up, so a pod that is also in a network which is not internal reaches everything.
-        let egress = restricts_egress.then(|| {
-            if network.internal {
-                json!([{"to": peers}, dns()])
-            } else {
-                json!([{}])
-            }
-        });
+
+        // Policies add up, so a pod that is also in a network which is not internal reaches
+        // everything.
+        let egress = if !restricts_egress {
+            Value::Null
+        } else if network.internal {
+            json!([{"to": peers}, dns()])
+        } else {
+            json!([{}])
+        };
         let types = if restricts_egress {
             json!(["Ingress", "Egress"])
         } else {
             json!(["Ingress"])
         };
-        let spec = json!({"podSelector": selector, "policyTypes": types, "ingress": [{"from": peers}], "egress": egress});
+        let spec = json!({
+            "podSelector": selector,
+            "policyTypes": types,
+            "ingress": [{"from": peers}],
+            "egress": egress,
+        });
         cx.add(
             &key,
             POLICY,
@@ -92,6 +102,7 @@ pub(crate) fn attach<'a>(
                 .map(|label| (label, "true".to_owned())),
         );
     }
+
     let selector = json!({"matchLabels": workload.selector(cx)});
     let name = format!("service-{}", workload.name);
     if workload.network_mode() == "none" {
@@ -99,6 +110,7 @@ pub(crate) fn attach<'a>(
         cx.add(&workload.key(), POLICY, &name, json!({"spec": spec}));
         return;
     }
+
     let mut rules = Vec::new();
     for member in &workload.members {
         let published = member.ports.published.iter();
@@ -113,6 +125,7 @@ pub(crate) fn attach<'a>(
             rules.push(json!({"from": [gateway], "ports": [{"port": port, "protocol": "TCP"}]}));
         }
     }
+
     if has_policies(cx) && !networks.is_empty() && !rules.is_empty() {
         let spec = json!({"podSelector": selector, "policyTypes": ["Ingress"], "ingress": rules});
         cx.add(&workload.key(), POLICY, &name, json!({"spec": spec}));
@@ -133,7 +146,8 @@ fn shared_label(cx: &Context<'_>, name: &str, network: &Network) -> Option<Strin
     is_named.then(|| format!("{SHARED}{}", object_name(&network.name)))
 }
 
-/// Returns the peer that the gateway or the cluster's DNS counts as (docs/guides/network-policies.md).
+/// Returns the peer that the gateway or the cluster's DNS counts as
+/// (docs/guides/network-policies.md).
 fn system_pods(label: &str, value: &str) -> Value {
     json!({
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},

@@ -24,7 +24,8 @@ use crate::storage::CLAIM;
 use crate::template::{PREFERRED, REQUIRED, Template};
 use crate::workload::{Kind, Workload, Workloads};
 
-/// Label of a pod with claims, whose value is one of them. Pods with the same value are on one node.
+/// Label of a pod with claims, whose value is one of them. Pods with the same value are on one
+/// node.
 const VOLUME_GROUP: &str = "app.orlop.dev/volume-group";
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 const ARCHITECTURE: &str = "kubernetes.io/arch";
@@ -55,13 +56,15 @@ pub(crate) fn apply<'a>(
         let own: Vec<Constraint> = workload
             .members
             .iter()
-            .flat_map(|it| constraints_of(cx, it.service))
+            .flat_map(|member| constraints_of(cx, member.service))
             .collect();
-        own.iter()
-            .for_each(|constraint| constraint.add_to(cx, &workload.key(), template));
+        for constraint in &own {
+            constraint.add_to(cx, &workload.key(), template);
+        }
         add_spreading(cx, workload, template);
         check_nodes(cx, workload, &own, template);
         constraints.insert(*name, own);
+
         if workload.kind == Kind::DaemonSet && !template.claims.is_empty() {
             let message =
                 "a claim is on one node, but the service is global; mount an absolute path instead";
@@ -114,9 +117,14 @@ fn check_nodes(
                 .iter()
                 .all(|(name, amount)| allocatable.get(*name) >= Some(amount))
     };
+
     let allowed: Vec<&Node> = nodes
         .iter()
-        .filter(|node| constraints.iter().all(|it| it.matches(node)))
+        .filter(|node| {
+            constraints
+                .iter()
+                .all(|constraint| constraint.matches(node))
+        })
         .collect();
     if allowed.is_empty() {
         let message = "no node meets its platform and its placement constraints; compare them with: orlop get \
@@ -152,9 +160,13 @@ fn groups<'a>(workloads: &Workloads<'_, 'a>, templates: &Templates<'a>) -> Vec<B
                 .iter()
                 .any(|x| b.host_paths.iter().any(|y| overlap(x, y)))
     };
+
     let mut groups: Vec<BTreeSet<&str>> = Vec::new();
     for (name, template) in templates {
-        let Some(workload) = workloads.get(name).filter(|it| it.kind != Kind::DaemonSet) else {
+        let Some(workload) = workloads
+            .get(name)
+            .filter(|workload| workload.kind != Kind::DaemonSet)
+        else {
             continue;
         };
         // Replicas that have only anonymous volumes can be on different nodes.
@@ -176,8 +188,8 @@ fn groups<'a>(workloads: &Workloads<'_, 'a>, templates: &Templates<'a>) -> Vec<B
 
 /// Puts the workloads that share files on one node.
 ///
-/// The claims say which node that is, because they can change without a new pod. So a service that joins or leaves the
-/// group changes no other pod template.
+/// The claims say which node that is, because they can change without a new pod. So a service that
+/// joins or leaves the group changes no other pod template.
 fn place_group(
     cx: &mut Context<'_>,
     members: Vec<(&Workload<'_, '_>, &mut Template)>,
@@ -190,13 +202,14 @@ fn place_group(
     let has_paths = with_paths.is_some();
     let Some(key) = with_paths
         .or(members.first())
-        .map(|(it, _)| it.key().at("volumes"))
+        .map(|(workload, _)| workload.key().at("volumes"))
     else {
         return;
     };
+
     let mut claims: BTreeSet<String> = members
         .iter()
-        .flat_map(|(_, it)| it.claims.clone())
+        .flat_map(|(_, template)| template.claims.clone())
         .collect();
     claims.extend(
         members
@@ -215,6 +228,7 @@ fn place_group(
         );
         return cx.refuse(&key, message);
     }
+
     let node = fixed
         .first()
         .cloned()
@@ -225,19 +239,20 @@ fn place_group(
     if has_paths
         && !constraints
             .iter()
-            .any(|it| it.label == HOSTNAME && !it.is_negated)
+            .any(|constraint| constraint.label == HOSTNAME && !constraint.is_negated)
     {
         explain_paths(cx, &key, node.as_deref());
     }
 
-    // Without a fixed node, the scheduler chooses one for the first new claim. An anonymous claim is not among the
-    // objects yet, and follows the other volumes of its pod.
-    let node = node.filter(|_| has_paths || !fixed.is_empty());
+    // Without a fixed node, the scheduler chooses one for the first new claim. An anonymous claim
+    // is not among the objects yet, and follows the other volumes of its pod.
+    let is_fixed = has_paths || !fixed.is_empty();
+    let node = if is_fixed { node } else { None };
     let is_shared = members.len() > 1;
     let peers =
         (is_shared && claims.len() > 1).then(|| Vec::from_iter(claims.iter().cloned()).join(","));
-    for claim in claims.iter().filter(|_| is_shared) {
-        if let Some((object, _)) = cx.objects.get_mut(&(CLAIM.1, claim.clone())) {
+    for claim in &claims {
+        if is_shared && let Some((object, _)) = cx.objects.get_mut(&(CLAIM.1, claim.clone())) {
             object["metadata"]["annotations"][SELECTED_NODE] = json!(node);
             object["metadata"]["annotations"][SAME_NODE_AS] = json!(peers);
             prune(object);
@@ -253,8 +268,8 @@ fn place_group(
     }
 }
 
-/// Adds the pod affinity that volumes need which any node can attach, but only one at a time. `has_peers` tells whether
-/// the group has several workloads and several claims.
+/// Adds the pod affinity that volumes need which any node can attach, but only one at a time.
+/// `has_peers` tells whether the group has several workloads and several claims.
 fn join_group(
     cx: &Context<'_>,
     claims: &BTreeSet<String>,
@@ -294,13 +309,15 @@ fn join_group(
     }
 }
 
-/// Returns the node that a constraint names, or else the one whose paths a workload has had.
+/// Returns the node that a constraint names, or else the node whose paths a workload has had.
 fn fixed_node(cx: &Context<'_>, template: &Template) -> Option<String> {
-    let previous = previous_node(cx, template).filter(|_| !template.host_paths.is_empty());
-    template.spec["nodeSelector"][HOSTNAME]
-        .as_str()
-        .or(previous)
-        .map(str::to_owned)
+    if let Some(node) = template.spec["nodeSelector"][HOSTNAME].as_str() {
+        return Some(node.to_owned());
+    }
+    if template.host_paths.is_empty() {
+        return None;
+    }
+    previous_node(cx, template).map(str::to_owned)
 }
 
 fn previous_node<'a>(cx: &Context<'a>, template: &Template) -> Option<&'a str> {
@@ -313,7 +330,8 @@ fn previous_node<'a>(cx: &Context<'a>, template: &Template) -> Option<&'a str> {
     entry["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME].as_str()
 }
 
-/// Returns a node that meets the constraints: that of a claim, or else the oldest one that takes pods.
+/// Returns a node that meets the constraints: the node of a claim, or else the oldest node that
+/// takes pods.
 fn choose_node(
     cx: &Context<'_>,
     claims: &BTreeSet<String>,
@@ -332,7 +350,7 @@ fn choose_node(
         cluster
             .nodes
             .iter()
-            .all(|it| it.name() != *name || is_allowed(it))
+            .all(|node| node.name() != *name || is_allowed(node))
     });
 
     let is_usable = |node: &&Node| {
@@ -406,14 +424,12 @@ fn explain_paths(cx: &mut Context<'_>, key: &Key<'_>, node: Option<&str>) {
 fn constraints_of(cx: &mut Context<'_>, service: &Service) -> Vec<Constraint> {
     let key = Key::of(service);
     let mut constraints = Vec::new();
-    let built_for = service
-        .build
-        .as_ref()
-        .map(|build| build.platforms.as_slice());
-    if let Some(platform) = service.platform.as_ref().or(built_for
-        .filter(|all| all.len() == 1)
-        .and_then(<[_]>::first))
-    {
+
+    let built_for = match &service.build {
+        Some(build) if build.platforms.len() == 1 => build.platforms.first(),
+        _ => None,
+    };
+    if let Some(platform) = service.platform.as_ref().or(built_for) {
         let without_os = if platform == "linux" {
             ""
         } else {
@@ -430,6 +446,7 @@ fn constraints_of(cx: &mut Context<'_>, service: &Service) -> Vec<Constraint> {
         constraints
             .extend(name.map(|name| Constraint::new(ARCHITECTURE, Some(go_arch(name)), false)));
     }
+
     for (index, text) in service
         .deploy
         .iter()
@@ -438,8 +455,8 @@ fn constraints_of(cx: &mut Context<'_>, service: &Service) -> Vec<Constraint> {
     {
         let key = key.at("deploy").at("placement").at("constraints").at(index);
         let Some(constraint) = Constraint::parse(text) else {
-            let message = "must compare node.hostname, node.role, node.platform.os, node.platform.arch or node.labels.NAME \
-                 with == or !=";
+            let message = "must compare node.hostname, node.role, node.platform.os, \
+                node.platform.arch or node.labels.NAME with == or !=";
             cx.refuse(&key, message);
             continue;
         };
@@ -469,9 +486,15 @@ fn add_spreading(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &m
                 );
                 continue;
             };
-            let constraint = json!({"maxSkew": 1, "topologyKey": label, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector});
+            let constraint = json!({
+                "maxSkew": 1,
+                "topologyKey": label,
+                "whenUnsatisfiable": "ScheduleAnyway",
+                "labelSelector": selector,
+            });
             template.push(&["topologySpreadConstraints"], constraint);
         }
+
         let key = key.at("max_replicas_per_node");
         match placement.max_replicas_per_node {
             None | Some(0) => {}
@@ -523,7 +546,7 @@ impl Constraint {
     fn matches(&self, node: &Node) -> bool {
         let has_value = node
             .label(&self.label)
-            .is_some_and(|it| self.value.as_ref().is_none_or(|value| value == it));
+            .is_some_and(|label| self.value.as_ref().is_none_or(|value| value == label));
         has_value != self.is_negated
     }
 
@@ -536,6 +559,7 @@ impl Constraint {
             (None, false) => "Exists",
             (None, true) => "DoesNotExist",
         };
+
         let required = &mut template.spec["affinity"]["nodeAffinity"][REQUIRED];
         let all = required
             .pointer("/nodeSelectorTerms/0/matchExpressions")

@@ -9,8 +9,8 @@ use crate::context::{Context, Key};
 use crate::storage::quantity;
 use crate::template::Template;
 
-/// Requests of a container that has only limits. A missing request would default to the limit, and Docker reserves
-/// nothing.
+/// Requests of a container that has only limits. A missing request would default to the limit, and
+/// Docker reserves nothing.
 const SMALL_MILLICORES: i64 = 10;
 const SMALL_MEMORY: i64 = 16 << 20;
 /// Default of `cpu_period`, in microseconds.
@@ -26,9 +26,10 @@ pub(super) fn of(cx: &mut Context<'_>, service: &Service, template: &mut Templat
     let positive = |value: Option<i64>| value.filter(|value| *value > 0);
     let millicores = |cores: Option<f64>| {
         cores
-            .filter(|it| *it > 0.0)
-            .map(|it| ((it * 1000.0).round() as i64).max(1))
+            .filter(|cores| *cores > 0.0)
+            .map(|cores| ((cores * 1000.0).round() as i64).max(1))
     };
+
     let period = positive(service.cpu_period).unwrap_or(DEFAULT_PERIOD);
     let quota =
         positive(service.cpu_quota).map(|quota| (quota.saturating_mul(1000) / period).max(1));
@@ -38,6 +39,7 @@ pub(super) fn of(cx: &mut Context<'_>, service: &Service, template: &mut Templat
         .or(millicores(service.cpus))
         .or(quota);
     let memory_limit = positive(resources.limits.memory).or(positive(service.mem_limit));
+
     let request = |wanted: Option<i64>, limit: Option<i64>, small: i64| match limit {
         Some(limit) => Some(wanted.unwrap_or(small).min(limit)),
         None => wanted,
@@ -49,8 +51,13 @@ pub(super) fn of(cx: &mut Context<'_>, service: &Service, template: &mut Templat
     );
     let memory = positive(resources.reservations.memory).or(positive(service.mem_reservation));
     let memory = request(memory, memory_limit, SMALL_MEMORY);
-    let amounts = |cpu: Option<i64>, memory: Option<i64>| json!({"cpu": cpu.map(|it| format!("{it}m")), "memory": memory.map(quantity)});
+
+    let amounts = |cpu: Option<i64>, memory: Option<i64>| {
+        let cpu = cpu.map(|millicores| format!("{millicores}m"));
+        json!({"cpu": cpu, "memory": memory.map(quantity)})
+    };
     let mut limits = amounts(cpu_limit, memory_limit);
+
     let key = Key::of(service);
     let lists = [
         (key.at("gpus"), &service.gpus),
@@ -71,6 +78,7 @@ pub(super) fn of(cx: &mut Context<'_>, service: &Service, template: &mut Templat
             }
         }
     }
+
     for (resource, count) in gpus {
         limits[resource] = json!(count.to_string());
         template.is_exclusive = true;
@@ -102,6 +110,7 @@ fn gpu(
             return None;
         }
     };
+
     if request
         .capabilities
         .iter()

@@ -31,6 +31,7 @@ pub(super) fn of(
             })
             .collect()
     };
+
     let mut context = json!({
         "capabilities": {"add": capabilities(&service.cap_add), "drop": capabilities(&service.cap_drop)},
         "privileged": service.privileged.then_some(true),
@@ -39,17 +40,18 @@ pub(super) fn of(
     for (index, option) in service.security_opt.iter().enumerate() {
         security_option(cx, option, &key.at("security_opt").at(index), &mut context);
     }
+
     let pids_limit = service
         .deploy
         .as_ref()
         .and_then(|deploy| deploy.resources.limits.pids)
         .or(service.pids_limit);
-    let ulimits = service.ulimits.iter().map(|(name, it)| {
+    let ulimits = service.ulimits.iter().map(|(name, limit)| {
         (
             name.clone(),
             Ulimit {
-                soft: it.soft,
-                hard: it.hard,
+                soft: limit.soft,
+                hard: limit.hard,
             },
         )
     });
@@ -63,6 +65,7 @@ pub(super) fn of(
             .map(|score| i32::try_from(score).unwrap_or(i32::MAX)),
         ..ContainerOptions::default()
     };
+
     let id = |text: &str| text.parse::<i32>().ok().filter(|id| *id >= 0);
     if let Some(user) = service
         .user
@@ -72,23 +75,22 @@ pub(super) fn of(
     {
         match user.splitn(2, ':').map(id).collect::<Option<Vec<i32>>>() {
             Some(ids) => {
-                (context["runAsUser"], context["runAsGroup"]) =
-                    (json!(ids.first()), json!(ids.get(1)))
+                context["runAsUser"] = json!(ids.first());
+                context["runAsGroup"] = json!(ids.get(1));
             }
             None => options.user = Some(user.to_owned()),
         }
     }
+
     // `supplementalGroups` applies to all containers of a pod.
-    match service
-        .group_add
-        .iter()
-        .map(|group| id(group))
-        .collect::<Option<Vec<i32>>>()
-        .filter(|_| is_alone)
-    {
-        Some(ids) => template.spec["securityContext"]["supplementalGroups"] = json!(ids),
-        None => options.groups = service.group_add.clone(),
+    let group_ids: Option<Vec<i32>> = service.group_add.iter().map(|group| id(group)).collect();
+    match group_ids {
+        Some(ids) if is_alone => {
+            template.spec["securityContext"]["supplementalGroups"] = json!(ids)
+        }
+        _ => options.groups = service.group_add.clone(),
     }
+
     add_devices(cx, service, &mut options, template);
     if let Some(problem) = options.problem() {
         let keys = [
@@ -113,7 +115,8 @@ pub(super) fn of(
     (context, options)
 }
 
-/// Adds `devices`. Each is a path of the node, so it fixes the pod to one, and needs more than the level `baseline`.
+/// Adds `devices`. Each is a path of the node, so it fixes the pod to that node, and needs more
+/// than the level `baseline`.
 fn add_devices(
     cx: &mut Context<'_>,
     service: &Service,
@@ -154,8 +157,8 @@ fn add_devices(
     }
 }
 
-/// Adds what the Pod Security level `restricted` requires, if the namespace enforces it. A pod that has these fields keeps
-/// them as long as it can, because a change would replace it.
+/// Adds what the Pod Security level `restricted` requires, if the namespace enforces it. A pod that
+/// has these fields keeps them as long as it can, because a change would replace it.
 pub(super) fn restrict(
     cx: &mut Context<'_>,
     service: &Service,
@@ -168,7 +171,7 @@ pub(super) fn restrict(
     if !is_required
         && !previous
             .iter()
-            .any(|it| it["securityContext"]["runAsNonRoot"] == true)
+            .any(|container| container["securityContext"]["runAsNonRoot"] == true)
     {
         return;
     }
@@ -238,13 +241,20 @@ fn obstacle(
 fn security_option(cx: &mut Context<'_>, option: &str, key: &Key<'_>, context: &mut Value) {
     match option.split_once([':', '=']).unwrap_or((option, "true")) {
         ("no-new-privileges", "true") if context["privileged"] == true => {
-            cx.refuse(key, "cannot be combined with privileged; remove one of them");
+            cx.refuse(
+                key,
+                "cannot be combined with privileged; remove one of them",
+            );
         }
         ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
         ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
         ("apparmor", "unconfined") => context["appArmorProfile"] = json!({"type": "Unconfined"}),
         // These are the defaults, and nodes do not set SELinux labels.
         ("no-new-privileges", "false") | ("seccomp", "builtin") | ("label", _) => {}
-        _ => cx.refuse(key, "is not supported; remove it, or use no-new-privileges, seccomp:unconfined or apparmor:unconfined"),
+        _ => cx.refuse(
+            key,
+            "is not supported; remove it, or use no-new-privileges, seccomp:unconfined or \
+             apparmor:unconfined",
+        ),
     }
 }
