@@ -1,4 +1,5 @@
-//! Lets the user confirm what a project takes beyond its own: files from outside its directory, and access to nodes.
+//! Lets the user confirm what a project takes beyond its own: files from outside its directory, and
+//! access to nodes.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +12,12 @@ use serde_json::Value;
 use crate::draft::Deployment;
 use crate::pod_security;
 
-/// Maximum number of remembered confirmations. Each checkout has other paths, so CI jobs can add some with each run.
+/// Maximum number of remembered confirmations. Each checkout has other paths, so CI jobs can add
+/// some with each run.
 const MAX_REMEMBERED: usize = 200;
 
-/// Returns what the objects need beyond the Pod Security level `baseline`, and the running ones do not have.
+/// Returns what the objects need beyond the Pod Security level `baseline`, and the running objects
+/// do not have.
 ///
 /// # Errors
 /// If the namespace forbids that, and its level is an administrator's choice.
@@ -44,8 +47,8 @@ fn added_privileges(deployment: &Deployment<'_>, objects: &[Value]) -> Result<BT
     Ok(added)
 }
 
-/// Gets a confirmation for what no earlier deployment was allowed, and adds it to the record. This must precede the first
-/// upload. A dry run only checks.
+/// Gets a confirmation for what no earlier deployment was allowed, and adds it to the record. This
+/// must precede the first upload. A dry run only checks.
 pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Result<()> {
     let privileges = added_privileges(deployment, objects)?;
     let Deployment {
@@ -77,7 +80,9 @@ pub async fn confirm(deployment: &mut Deployment<'_>, objects: &[Value]) -> Resu
         return Ok(());
     }
 
-    causes.iter().for_each(|cause| report!("warning: {cause}"));
+    for cause in &causes {
+        report!("warning: {cause}");
+    }
     if must_raise {
         report!(
             "warning: the namespace {} gets the Pod Security level privileged, so its pods can become root on nodes",

@@ -1,6 +1,7 @@
 //! Builds the images whose inputs have changed.
 //!
-//! Each image is tagged with the hash of its inputs. So every checkout finds it, and needs no build.
+//! Each image is tagged with the hash of its inputs. So every checkout finds it, and needs no
+//! build.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -29,10 +30,12 @@ const PARALLEL_BUILDS: usize = 4;
 pub struct Build {
     /// Services that use it, for messages.
     pub label: String,
-    /// For each reference by which the application uses the image, its repository. At least one. These get no tag such as
-    /// `latest`, which would hide the public image with the name of a service.
+    /// For each reference by which the application uses the image, its repository. At least one.
+    /// These get no tag such as `latest`, which would hide the public image with the name of a
+    /// service.
     pub repositories: BTreeMap<String, ImageName>,
-    /// Request for the build. Its tags are further names. Its named contexts can be references of other builds.
+    /// Request for the build. Its tags are further names. Its named contexts can be references of
+    /// other builds.
     pub request: BuildRequest,
 }
 
@@ -65,7 +68,11 @@ fn outdated_tags<'a>(image: &'a Image, current: &str) -> Vec<&'a String> {
     let mut tags: Vec<_> = tags
         .map(|(tag, digest)| {
             (
-                image.status.manifests.get(digest).map(|it| it.push_time),
+                image
+                    .status
+                    .manifests
+                    .get(digest)
+                    .map(|manifest| manifest.push_time),
                 tag,
             )
         })
@@ -81,7 +88,8 @@ fn outdated_tags<'a>(image: &'a Image, current: &str) -> Vec<&'a String> {
 // === impl Builds ===
 
 impl Builds {
-    /// Checks the Dockerfiles, and reads each context once, without the files that the patterns `excluded` match.
+    /// Checks the Dockerfiles, and reads each context once, without the files that the patterns
+    /// `excluded` match.
     pub async fn scan(builds: Vec<Build>, excluded: &[&str]) -> Result<Self> {
         let mut contexts: BTreeMap<_, Rc<ScannedContext>> = BTreeMap::new();
         let mut scanned = Vec::new();
@@ -121,7 +129,7 @@ impl Builds {
 
     /// Looks for the results among the Images of the namespace.
     pub fn find(&mut self, images: &[Image]) {
-        // Each round finds the builds that use those of the round before.
+        // Each round finds the builds that use the results of the round before.
         for index in (0..self.0.len()).cycle().take(self.0.len().pow(2)) {
             let request = &self.0[index].build.request;
             if self.0[index].digest.is_none() && !request.no_cache && !request.pull {
@@ -138,8 +146,8 @@ impl Builds {
     pub fn pending(&self) -> Vec<&str> {
         self.0
             .iter()
-            .filter(|it| it.digest.is_none())
-            .map(|it| it.build.label.as_str())
+            .filter(|scanned| scanned.digest.is_none())
+            .map(|scanned| scanned.build.label.as_str())
             .collect()
     }
 
@@ -148,31 +156,32 @@ impl Builds {
         let pending = self
             .0
             .iter()
-            .filter(|it| it.digest.is_none() && !it.build.request.pull);
+            .filter(|scanned| scanned.digest.is_none() && !scanned.build.request.pull);
         pending
-            .flat_map(|it| it.outline.base_images.iter().cloned())
+            .flat_map(|scanned| scanned.outline.base_images.iter().cloned())
             .collect()
     }
 
-    /// Returns each reference with its repository, which has the digest if that is known, and the outline of its build.
+    /// Returns each reference with its repository, which has the digest if that is known, and the
+    /// outline of its build.
     pub fn results(&self) -> impl Iterator<Item = (&String, ImageName, &Outline)> {
-        self.0.iter().flat_map(|it| {
-            let repositories = it.build.repositories.iter();
+        self.0.iter().flat_map(|scanned| {
+            let repositories = scanned.build.repositories.iter();
             repositories.map(|(key, name)| {
                 (
                     key,
                     ImageName {
-                        digest: it.digest.clone(),
+                        digest: scanned.digest.clone(),
                         ..name.clone()
                     },
-                    &it.outline,
+                    &scanned.outline,
                 )
             })
         })
     }
 
-    /// Runs the builds that were not found, each as soon as those that it uses have ended. The first failure ends all.
-    /// Returns the names of their Builds.
+    /// Runs the builds that were not found, each as soon as the builds that it uses have ended. The
+    /// first failure ends all. Returns the names of their Builds.
     pub async fn run(
         &mut self,
         target: &Target,
@@ -198,10 +207,10 @@ impl Builds {
         let mut running = FuturesUnordered::new();
         loop {
             waiting.retain(|&index| {
-                let Some(runnable) = self
-                    .runnable(index, images)
-                    .filter(|_| running.len() < PARALLEL_BUILDS)
-                else {
+                if running.len() >= PARALLEL_BUILDS {
+                    return true;
+                }
+                let Some(runnable) = self.runnable(index, images) else {
                     return true;
                 };
                 let Scanned {
@@ -239,7 +248,8 @@ impl Builds {
         Ok(build_names(target, &tags).await)
     }
 
-    /// Returns a build with the digests of the other builds that it uses, or `None` while one of them is unknown.
+    /// Returns a build with the digests of the other builds that it uses, or `None` while one of
+    /// them is unknown.
     fn runnable(&self, index: usize, images: &[Image]) -> Option<Runnable> {
         let Scanned {
             build,
@@ -262,11 +272,10 @@ impl Builds {
             let mut name = ImageName::parse_short(base, namespace).ok()?;
             name.tag = Some(name.tag_or_default().to_owned());
             // An image that is built on its own tag would never be up to date.
-            let is_own = request.tags.contains(&name.to_string());
-            Some((
-                base.clone(),
-                lookup::find(images, &name).filter(|_| !is_own)?,
-            ))
+            if request.tags.contains(&name.to_string()) {
+                return None;
+            }
+            Some((base.clone(), lookup::find(images, &name)?))
         });
 
         // Derive the tag from a hash of all inputs.
@@ -287,7 +296,8 @@ impl Builds {
     }
 }
 
-/// Returns the name of the newest Build for each tag. A failure is only a warning, because the images exist.
+/// Returns the name of the newest Build for each tag. A failure is only a warning, because the
+/// images exist.
 async fn build_names(target: &Target, tags: &[String]) -> Vec<String> {
     if tags.is_empty() {
         return Vec::new();
@@ -306,11 +316,14 @@ async fn build_names(target: &Target, tags: &[String]) -> Vec<String> {
             report!("warning: cannot list the Builds, so the revision does not name them: {error}");
             Value::Null
         });
+
     let newest = |tag: &String| {
-        let own = items(&list["items"])
-            .iter()
-            .filter(|it| items(&it["spec"]["tags"]).iter().any(|it| it == tag));
-        let build = own.max_by_key(|&it| text(&it["metadata"]["creationTimestamp"]))?;
+        let own = items(&list["items"]).iter().filter(|build| {
+            items(&build["spec"]["tags"])
+                .iter()
+                .any(|other| other == tag)
+        });
+        let build = own.max_by_key(|&build| text(&build["metadata"]["creationTimestamp"]))?;
         Some(text(&build["metadata"]["name"]).to_owned())
     };
     tags.iter().filter_map(newest).collect()
@@ -362,9 +375,11 @@ impl Runnable {
             let repository = Repository::in_cluster(client, name);
             let tag = name.tag_or_default();
             if lacks_files {
-                // Asking for the manifest starts its grace period. Without a tag, it could be pruned before the App names it.
+                // Asking for the manifest starts its grace period. Without a tag, it could be
+                // pruned before the App names it.
                 repository.has_blob(&built.digest).await?;
-                // The hash lacks files that a base image has made the build read, so it must not prevent a build.
+                // The hash lacks files that a base image has made the build read, so it must not
+                // prevent a build.
                 repository
                     .delete_manifest(&Reference::Tag(tag.to_owned()))
                     .await?;
@@ -392,7 +407,8 @@ impl Runnable {
         Ok(built.digest)
     }
 
-    /// Gives an image that was found all names of the build, such as that of a service that was added.
+    /// Gives an image that was found all names of the build, such as the name of a service that was
+    /// added.
     async fn add_missing_names(
         &self,
         target: &Target,
@@ -403,6 +419,7 @@ impl Runnable {
         let Some(source) = self.hashed.iter().find(has_image) else {
             return Ok(());
         };
+
         let further: Vec<ImageName> = self
             .request
             .tags
@@ -505,11 +522,9 @@ mod tests {
         assert!(find(&images, false).await.pending().is_empty());
         assert_eq!(find(&images, true).await.pending(), ["web"]);
         let mut lost = images.clone();
-        lost[2]
-            .status
-            .blobs
-            .values_mut()
-            .for_each(|blob| blob.holders.clear());
+        for blob in lost[2].status.blobs.values_mut() {
+            blob.holders.clear();
+        }
         assert_eq!(find(&lost, false).await.pending(), ["web"]);
         images[0] = image("debian", &["13"]);
         images[0].status.tags.insert("12".into(), Digest::of(b"13"));

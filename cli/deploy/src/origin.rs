@@ -59,7 +59,8 @@ pub struct Repository {
     remotes: BTreeSet<String>,
 }
 
-/// Returns the way from a directory to a path, with `/` on all operating systems. A relative path stays as it is.
+/// Returns the way from a directory to a path, with `/` on all operating systems. A relative path
+/// stays as it is.
 fn relative(path: &Path, directory: &Path) -> String {
     let common = directory
         .iter()
@@ -83,7 +84,8 @@ fn relative(path: &Path, directory: &Path) -> String {
     }
 }
 
-/// Returns `OWNER/NAME` for the URL of a remote. Protocol, host and credentials differ among colleagues.
+/// Returns `OWNER/NAME` for the URL of a remote. Protocol, host and credentials differ among
+/// colleagues.
 fn remote_name(url: &str) -> String {
     let address = url.rsplit_once('@').map_or(url, |(_, address)| address);
     let parts: Vec<_> = address
@@ -104,7 +106,8 @@ impl Repository {
         let work_tree = WorkTree::around(directory)?;
         let git = |arguments: &[&str]| work_tree.git(arguments);
 
-        // This fails for a directory that is not committed, such as one in a home directory that is a repository.
+        // This fails for a directory that is not committed, such as one in a home directory that is
+        // a repository.
         let path = work_tree.project.clone();
         let tree = if path == "." {
             "HEAD".to_owned()
@@ -114,7 +117,7 @@ impl Repository {
         let is_complete =
             git(&["rev-parse", "--is-shallow-repository", &tree])?.starts_with("false");
 
-        let first_commit = is_complete.then(|| {
+        let first_commit = if is_complete {
             git(&[
                 "rev-list",
                 "--first-parent",
@@ -122,7 +125,9 @@ impl Repository {
                 "HEAD",
                 "--",
             ])
-        });
+        } else {
+            None
+        };
         let urls = git(&["config", "--get-regexp", r"^remote\..*\.url$"]).unwrap_or_default();
         let remotes = urls
             .lines()
@@ -130,7 +135,7 @@ impl Repository {
             .collect();
         Some(Self {
             path,
-            first_commit: first_commit.flatten(),
+            first_commit,
             remotes,
         })
     }
@@ -141,7 +146,8 @@ impl Repository {
             return Some(false);
         }
 
-        // A fork has the same first commit, and a shallow clone or a rewritten history the same remote.
+        // A fork has the same first commit, and a shallow clone or a rewritten history the same
+        // remote.
         let commits = self.first_commit.as_ref().zip(other.first_commit.as_ref());
         let same_commit = commits.map(|(ours, theirs)| ours == theirs);
         let have_remotes = !self.remotes.is_empty() && !other.remotes.is_empty();
@@ -230,23 +236,23 @@ impl Origin {
         ))
     }
 
-    /// Returns a warning if the App `name` was last deployed from another project, or with other files or profiles.
-    /// `target_flags` end the command that it advises.
+    /// Returns a warning if the App `name` was last deployed from another project, or with other
+    /// files or profiles. `target_flags` end the command that it advises.
     pub fn change_since(&self, last: &Self, name: &str, target_flags: &str) -> Option<String> {
         // A file outside of the project has another place on each computer.
-        let portable = |path: &str| {
-            path.rsplit_once('/')
-                .filter(|_| path.starts_with("../"))
-                .map_or(path, |it| it.1)
-                .to_owned()
+        let portable = |path: &str| match path.rsplit_once('/') {
+            Some((_, file)) if path.starts_with("../") => file.to_owned(),
+            _ => path.to_owned(),
         };
+
         let (warning, directory) = match self.other_project(last, name) {
             Some(warning) => (warning, &last.directory),
             None if self.kind == last.kind && self.flags(&portable) == last.flags(&portable) => {
                 return None;
             }
             None => {
-                let describe = |it: &Self| format!("{:?}{}", it.kind, it.flags(&str::to_owned));
+                let describe =
+                    |origin: &Self| format!("{:?}{}", origin.kind, origin.flags(&str::to_owned));
                 let warning = format!(
                     "app/{name} was deployed from \"{}\", and this is \"{}\"",
                     describe(last),
@@ -262,7 +268,8 @@ impl Origin {
         Some(warning + &advice.unwrap_or_default())
     }
 
-    /// Returns whether most services of the smaller project are in both. The same directory counts as one of them.
+    /// Returns whether most services of the smaller project are in both. The same directory counts
+    /// as one of them.
     fn resembles(&self, other: &Self) -> bool {
         let is_in_place = self.directory == other.directory;
         let is_within =
@@ -276,7 +283,8 @@ impl Origin {
         fewest == 0 || 2 * common > fewest
     }
 
-    /// Returns the flags for the files and profiles, each after a blank. `locate` gives the path that a file has in them.
+    /// Returns the flags for the files and profiles, each after a blank. `locate` gives the path
+    /// that a file has in them.
     fn flags(&self, locate: &dyn Fn(&str) -> String) -> String {
         let files = self.files.iter().map(|file| ("-f", locate(file)));
         let env_files = self
@@ -294,7 +302,8 @@ impl Origin {
             .collect()
     }
 
-    /// Returns the command that loads the project in this way from `directory`, if that has the files.
+    /// Returns the command that loads the project in this way from `directory`, if that has the
+    /// files.
     fn command(&self, directory: &Path) -> Option<String> {
         // Error ignored: the warning is of use without the command.
         let current = std::env::current_dir().ok()?;

@@ -1,7 +1,8 @@
 //! Pins the images that an application does not build to their digests.
 //!
-//! An image is looked for in the namespace, in the App's last revision, in `kube-public`, and in its registry: first by
-//! this host, and then by a node, which may have a mirror, a pull secret, or another network.
+//! An image is looked for in the namespace, in the App's last revision, in `kube-public`, and in
+//! its registry: first by this host, and then by a node, which may have a mirror, a pull secret, or
+//! another network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,6 +38,16 @@ enum Missing {
     Unreachable(String),
 }
 
+/// Result of the search for an image.
+enum Found {
+    /// The image was found without asking its registry.
+    Known(Image),
+    /// The registry has resolved the tag now.
+    Resolved(Image),
+    /// The image must get into the namespace first.
+    Missing(Missing),
+}
+
 /// The images of a deployment.
 #[derive(Default)]
 pub struct Pins {
@@ -49,7 +60,8 @@ pub struct Pins {
     kept: Vec<String>,
 }
 
-/// Returns the part of an image's configuration that the translation uses. Only that is stored on the App.
+/// Returns the part of an image's configuration that the translation uses. Only that is stored on
+/// the App.
 pub fn parse_config(config: &Value) -> Result<ContainerConfig> {
     let all: Option<ContainerConfig> = serde_json::from_value(config["config"].clone())
         .context("the configuration of the image is invalid")?;
@@ -91,7 +103,8 @@ pub async fn in_cluster(target: &Target, record: &Record, name: &ImageName) -> R
     })
 }
 
-/// Copies those base images into the namespace that only `kube-public` has. Returns whether there were any.
+/// Copies those base images into the namespace that only `kube-public` has. Returns whether there
+/// were any.
 pub async fn copy_public_bases(target: &Target, state: &State, bases: &[String]) -> Result<bool> {
     let names = bases
         .iter()
@@ -105,6 +118,7 @@ pub async fn copy_public_bases(target: &Target, state: &State, bases: &[String])
     if names.is_empty() {
         return Ok(false);
     }
+
     let public = cluster::list_images(&target.client, PUBLIC_NAMESPACE).await?;
     names.retain(|name| lookup::find(&public, name).is_some());
     for name in &names {
@@ -135,28 +149,30 @@ async fn copy_public(target: &Target, source: &ImageName) -> Result<ImageName> {
     })
 }
 
-/// Returns the configuration of the image that the App has for a reference, or else for another tag of its repository.
+/// Returns the configuration of the image that the App has for a reference, or else for another tag
+/// of its repository.
 pub fn last_config(state: &State, record: &Record, reference: &str) -> Option<ContainerConfig> {
     let pinned = &state.app.as_ref()?.spec.images;
     let repository = reference
         .rsplit_once(':')
         .map_or(reference, |(repository, _)| repository);
-    let other_tag = || {
-        Some(
-            pinned
-                .iter()
-                .find(|(other, _)| other.starts_with(&format!("{repository}:")))?
-                .1,
-        )
-    };
-    known_config(record, pinned.get(reference).or_else(other_tag)?)
+    if let Some(image) = pinned.get(reference) {
+        return known_config(record, image);
+    }
+
+    let prefix = format!("{repository}:");
+    let (_, image) = pinned
+        .iter()
+        .find(|(other, _)| other.starts_with(&prefix))?;
+    known_config(record, image)
 }
 
 fn known_config(record: &Record, reference: &str) -> Option<ContainerConfig> {
     record.configs.get(reference.split_once('@')?.1).cloned()
 }
 
-/// Returns whether the digest of the last deployment is used again. `age` is the time since it was resolved.
+/// Returns whether the digest of the last deployment is used again. `age` is the time since it was
+/// resolved.
 fn is_reused(policy: PullPolicy, is_pull: bool, age: Option<Duration>) -> bool {
     match policy {
         PullPolicy::Never => true,
@@ -184,13 +200,11 @@ async fn remembered(
     reference: &str,
 ) -> Result<Option<Image>> {
     let app = state.app.as_ref();
-    let running = state
-        .running
-        .as_ref()
-        .filter(|_| app.is_some_and(App::has_rejected_image));
-    let deployed = running
-        .or(app.map(|app| &app.spec))
-        .and_then(|spec| spec.images.get(reference));
+    let spec = match &state.running {
+        Some(running) if app.is_some_and(App::has_rejected_image) => Some(running),
+        _ => app.map(|app| &app.spec),
+    };
+    let deployed = spec.and_then(|spec| spec.images.get(reference));
 
     // A followed tag may have moved on since `compose pull`.
     let tag = app.and_then(|app| app.tag_states().remove(reference));
@@ -202,15 +216,18 @@ async fn remembered(
     let Some(pinned) = pulled.or(deployed) else {
         return Ok(None);
     };
+
     if let Ok(name) = pinned.parse::<ImageName>() {
         if lookup::find(&state.images, &name).is_none() {
             return Ok(None);
         }
         return in_cluster(target, record, &name).await.map(Some);
     }
+
     let config = known_config(record, pinned);
     if config.is_none() && pinned.contains('@') {
-        // After `rollout undo` or a followed tag, the record has the configurations of another revision.
+        // After `rollout undo` or a followed tag, the record has the configurations of another
+        // revision.
         let warn = |error: &anyhow::Error| {
             report!(
                 "warning: {reference} is resolved again, because {pinned} cannot be read: {error:#}"
@@ -231,6 +248,7 @@ async fn fetch(target: &Target, reference: &str, flags: &RolloutArgs) -> Result<
         repository: format!("{FETCHED_PREFIX}/{}", name.repository),
         ..name
     };
+
     let context = tempfile::tempdir().context("cannot create a temporary directory")?;
     let text = format!("FROM {reference}\n");
     let mut request = BuildRequest {
@@ -244,6 +262,7 @@ async fn fetch(target: &Target, reference: &str, flags: &RolloutArgs) -> Result<
         pull: true,
         ..BuildRequest::default()
     };
+
     flags.builds.apply_to_pod(&mut request.pod);
     let built =
         image_commands::build::build(&target.client, &target.namespace, &request, flags.progress)
@@ -280,9 +299,7 @@ impl Pins {
         is_pull: bool,
     ) -> Result<Self> {
         let public = tokio::sync::OnceCell::new();
-        let find = async |reference: &String,
-                          policy: PullPolicy|
-               -> Result<(Result<Image, Missing>, bool)> {
+        let find = async |reference: &String, policy: PullPolicy| -> Result<Found> {
             let name = if is_in_cluster(reference) {
                 reference.parse()?
             } else {
@@ -300,6 +317,7 @@ impl Pins {
                     "pods cannot use the images of another namespace; copy it with `orlop image tag`"
                 );
             }
+
             if let Some(digest) = lookup::find(&state.images, &name) {
                 if is_pull && !is_in_cluster(reference) {
                     report!(
@@ -316,8 +334,9 @@ impl Pins {
                     },
                 )
                 .await?;
-                return Ok((Ok(image), false));
+                return Ok(Found::Known(image));
             }
+
             let age = record
                 .resolved
                 .get(reference)
@@ -325,8 +344,9 @@ impl Pins {
             if is_reused(policy, is_pull, age)
                 && let Some(image) = remembered(target, state, record, reference).await?
             {
-                return Ok((Ok(image), false));
+                return Ok(Found::Known(image));
             }
+
             let public = public
                 .get_or_try_init(|| cluster::list_images(&target.client, PUBLIC_NAMESPACE))
                 .await?;
@@ -335,42 +355,49 @@ impl Pins {
                     namespace: PUBLIC_NAMESPACE.into(),
                     ..name
                 };
-                return Ok((Err(Missing::Public(source)), false));
+                return Ok(Found::Missing(Missing::Public(source)));
             }
+
             if policy == PullPolicy::Never && is_on_a_node(target, reference).await? {
-                return Ok((
-                    Ok(Image {
-                        reference: reference.clone(),
-                        config: None,
-                    }),
-                    false,
-                ));
+                return Ok(Found::Known(Image {
+                    reference: reference.clone(),
+                    config: None,
+                }));
             }
             if policy == PullPolicy::Never || is_in_cluster(reference) {
                 bail!(
                     "the namespace does not have it; add it with `orlop image load`, `pull` or `orlop build`"
                 );
             }
-            let image = in_registry(reference).await;
-            Ok((
-                image.map_err(|error| Missing::Unreachable(format!("{error:#}"))),
-                true,
-            ))
+
+            Ok(match in_registry(reference).await {
+                Ok(image) => Found::Resolved(image),
+                Err(error) => Found::Missing(Missing::Unreachable(format!("{error:#}"))),
+            })
         };
+
         let all = wanted.iter().map(async |(reference, policy)| {
             find(reference, *policy)
                 .await
                 .with_context(|| format!("cannot use the image {reference}"))
         });
+
         let mut pins = Self::default();
-        for ((reference, policy), (found, is_fresh)) in wanted.iter().zip(try_join_all(all).await?)
-        {
+        for ((reference, policy), found) in wanted.iter().zip(try_join_all(all).await?) {
+            let is_fresh = matches!(
+                found,
+                Found::Resolved(_) | Found::Missing(Missing::Unreachable(_))
+            );
             if is_fresh && matches!(policy, PullPolicy::After(_)) {
                 pins.fresh.push(reference.clone());
             }
             match found {
-                Ok(image) => drop(pins.images.insert(reference.clone(), image)),
-                Err(missing) => drop(pins.missing.insert(reference.clone(), missing)),
+                Found::Known(image) | Found::Resolved(image) => {
+                    pins.images.insert(reference.clone(), image);
+                }
+                Found::Missing(missing) => {
+                    pins.missing.insert(reference.clone(), missing);
+                }
             }
         }
         Ok(pins)
@@ -412,7 +439,8 @@ impl Pins {
         self.missing.iter().map(step).collect()
     }
 
-    /// Adds the images that run and were not looked for, so that the whole project can be translated.
+    /// Adds the images that run and were not looked for, so that the whole project can be
+    /// translated.
     pub fn keep_others(&mut self, running: &AppSpec, record: &Record) {
         for (reference, pinned) in &running.images {
             if !self.images.contains_key(reference) && !self.missing.contains_key(reference) {
@@ -426,7 +454,8 @@ impl Pins {
         }
     }
 
-    /// Leaves those of these images that this host cannot read to the pods, which have pull secrets for them.
+    /// Leaves an image to its pods if this host cannot read the image. `references` are the images
+    /// whose pods have pull secrets.
     pub fn leave_to_pods(&mut self, references: &BTreeSet<String>) {
         for reference in references {
             if let Some(Missing::Unreachable(reason)) = self.missing.get(reference) {
@@ -454,8 +483,9 @@ impl Pins {
                         Ok(name) => name,
                         Err(_) if is_on_a_node(target, &reference).await? => {
                             report!(
-                                "warning: only nodes have {reference}, so it is not pinned to a digest, and its EXPOSE, \
-                                 VOLUME and HEALTHCHECK are unknown; store it with `orlop image load -n {}`",
+                                "warning: only nodes have {reference}, so it is not pinned to a \
+                                 digest, and its EXPOSE, VOLUME and HEALTHCHECK are unknown; store \
+                                 it with `orlop image load -n {}`",
                                 target.namespace
                             );
                             self.images.insert(
@@ -479,7 +509,8 @@ impl Pins {
         Ok(())
     }
 
-    /// Records the configurations of `images`, which are all of the application, and when tags were resolved.
+    /// Records the configurations of `images`, which are all of the application, and when tags were
+    /// resolved.
     pub fn record(&self, images: &BTreeMap<String, Image>, record: &mut Record) {
         let entry = |image: &Image| {
             Some((

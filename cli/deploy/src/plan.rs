@@ -3,7 +3,7 @@
 use command_plan::{Action, Impact, Plan};
 use compose_core::Change;
 
-/// Returns the lines of the plan for a change. `name` is that of the App.
+/// Returns the lines of the plan for a change. `name` is the name of the App.
 pub fn lines(name: &str, change: &Change, plan: &Plan) -> Vec<String> {
     let heading = match change {
         Change::None if plan.steps.is_empty() => format!("No changes for {name}"),
@@ -20,10 +20,10 @@ pub fn lines(name: &str, change: &Change, plan: &Plan) -> Vec<String> {
         .filter(|step| step.action != Action::Retry);
     let steps = steps.map(|step| format!("  {}", step.message));
     let warnings = plan.warnings.iter().map(|warning| format!("  ({warning})"));
-    let is_deleted = |it: &&Impact| {
+    let is_deleted = |impact: &&Impact| {
         plan.steps
             .iter()
-            .any(|step| step.action == Action::Delete && step.object == it.object)
+            .any(|step| step.action == Action::Delete && step.object == impact.object)
     };
     let line = |label: &str, Impact { object, reason }: &Impact| {
         format!("  {label} of {object}: {reason}")
@@ -31,9 +31,12 @@ pub fn lines(name: &str, change: &Change, plan: &Plan) -> Vec<String> {
     let interruptions = plan
         .interruptions
         .iter()
-        .filter(|it| !is_deleted(it))
-        .map(|it| line("interruption", it));
-    let losses = plan.data_loss.iter().map(|it| line("data loss", it));
+        .filter(|impact| !is_deleted(impact))
+        .map(|impact| line("interruption", impact));
+    let losses = plan
+        .data_loss
+        .iter()
+        .map(|impact| line("data loss", impact));
     [heading]
         .into_iter()
         .chain(steps)

@@ -23,11 +23,12 @@ static STDIN: OnceLock<Vec<u8>> = OnceLock::new();
 /// Flags that select a Compose project.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ProjectArgs {
-    /// Compose file; can be repeated, and later files override earlier ones. For `orlop deploy` also a file or
-    /// directory of manifests. Default: compose.yaml and its override
+    /// Compose file; can be repeated, and later files override earlier ones. For `orlop deploy`
+    /// also a file or directory of manifests. Default: compose.yaml and its override
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Name of the project, which is that of its App and its namespace. Default: `name` in the file, or the directory
+    /// Name of the project, which also names its App and its namespace. Default: `name` in the
+    /// file, or the directory
     #[arg(
         short = 'p',
         long = "project-name",
@@ -41,7 +42,7 @@ pub struct ProjectArgs {
     /// File with variables, instead of .env; can be repeated
     #[arg(long = "env-file", value_name = "FILE")]
     pub env_files: Vec<PathBuf>,
-    /// Directory that relative paths start from. Default: that of the first Compose file
+    /// Directory that relative paths start from. Default: the directory of the first Compose file
     #[arg(long, value_name = "DIR")]
     pub project_directory: Option<PathBuf>,
     /// Services that the command names. Their profiles are active.
@@ -66,9 +67,9 @@ pub fn read_limited(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
 
 /// Prints warnings about a project.
 pub fn print_warnings(warnings: &[Diagnostic]) {
-    warnings
-        .iter()
-        .for_each(|warning| report!("warning: {warning}"));
+    for warning in warnings {
+        report!("warning: {warning}");
+    }
 }
 
 /// Returns the name of the App for a directory without a Compose file.
@@ -76,8 +77,9 @@ pub fn directory_name(directory: &Path) -> String {
     object_name(&directory.file_name().unwrap_or_default().to_string_lossy())
 }
 
-/// Returns the directory whose files a project may read without a confirmation. With `COMPOSE_FILE` in its `.env`, a
-/// project can make any directory its project directory, so that counts only if the user has chosen it.
+/// Returns the directory whose files a project may read without a confirmation. With `COMPOSE_FILE`
+/// in its `.env`, a project can make any directory its project directory, so that counts only if
+/// the user has chosen it.
 pub fn own_directory(project: &Project, options: &Options) -> String {
     let is_users_choice = !options.files.is_empty()
         || options.project_directory.is_some()
@@ -116,7 +118,8 @@ impl Files for Disk<'_> {
 // === impl ProjectArgs ===
 
 impl ProjectArgs {
-    /// Returns the options of the loader, which looks for a Compose file from `directory` or the current one.
+    /// Returns the options of the loader, which looks for a Compose file from `directory` or the
+    /// current one.
     pub fn options(&self, directory: Option<&Path>) -> Result<Options> {
         let current = std::env::current_dir().context("cannot find the current directory")?;
         let absolute = |path: &PathBuf| match directory {
@@ -145,7 +148,8 @@ impl ProjectArgs {
         self.files.iter().chain(&self.env_files)
     }
 
-    /// Loads the project, and prints its warnings. If services are named, it has only them and their dependencies.
+    /// Loads the project, and prints its warnings. If services are named, it has only them and
+    /// their dependencies.
     pub fn load(&self, services: &[String]) -> Result<Project> {
         let options = Options {
             services: services.to_vec(),
@@ -156,7 +160,8 @@ impl ProjectArgs {
         Ok(project)
     }
 
-    /// Returns a session in the namespace of the project, and the name of its App. It needs no Compose file.
+    /// Returns a session in the namespace of the project, and the name of its App. It needs no
+    /// Compose file.
     pub async fn open(
         &self,
         connection: &GlobalArgs,
@@ -184,6 +189,7 @@ impl ProjectArgs {
         if let Some(name) = &self.name {
             return Ok(object_name(name));
         }
+
         let options = self.options(None)?;
         let disk = Disk(&|_| ());
         if compose_model::find_files(&options, &disk)?.is_empty() {

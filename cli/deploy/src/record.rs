@@ -20,8 +20,8 @@ use crate::cluster::{Target, unless_forbidden};
 use crate::flags::RolloutArgs;
 use crate::origin::Origin;
 
-/// Annotation of an App with its [`Record`]. It is no part of a revision. The Secret [`key_name`] has a copy,
-/// for the time after `compose down`.
+/// Annotation of an App with its [`Record`]. It is no part of a revision. The Secret [`key_name`]
+/// has a copy, for the time after `compose down`.
 pub const ANNOTATION: &str = "app.orlop.dev/last-deployment";
 
 /// Flags of earlier deployments, and what they have read from registries.
@@ -43,7 +43,8 @@ pub struct Record {
     /// Images that `compose pull` has pinned for the next deployment, by their references.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pulled: BTreeMap<String, String>,
-    /// Files from outside the project and privileges that a user has confirmed, as the lines of the question.
+    /// Files from outside the project and privileges that a user has confirmed, as the lines of the
+    /// question.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub allowed: BTreeSet<String>,
     /// Where the project was, and how it was loaded.
@@ -53,7 +54,8 @@ pub struct Record {
     pub deployer: String,
 }
 
-/// Replaces or removes the copy of the record. A failure is only a warning, because the command has done its work.
+/// Replaces or removes the copy of the record. A failure is only a warning, because the command has
+/// done its work.
 pub async fn store_copy(target: &Target, record: Option<&Record>) {
     let without_images = |record: &Record| Record {
         configs: BTreeMap::new(),
@@ -92,7 +94,7 @@ impl Record {
         })
     }
 
-    /// Returns the record of the last deployment: that of the App, or else its copy.
+    /// Returns the record of the last deployment, from the App or else from its copy.
     pub async fn last(target: &Target, app: Option<&App>) -> Result<Self> {
         if app.is_some() {
             return Self::of(app);
@@ -116,7 +118,8 @@ impl Record {
         })
     }
 
-    /// Replaces what flags give. Returns a warning for each setting that the application loses by that.
+    /// Replaces what flags give. Returns a warning for each setting that the application loses by
+    /// that.
     pub fn update(
         &mut self,
         flags: &RolloutArgs,
@@ -125,7 +128,8 @@ impl Record {
     ) -> Vec<String> {
         let mut warnings = Vec::new();
         if flags.no_host {
-            (self.hosts, self.issuer) = (Vec::new(), None);
+            self.hosts.clear();
+            self.issuer = None;
         }
         if !flags.hosts.hosts.is_empty() {
             let name = |flag: &String| {
@@ -146,10 +150,12 @@ impl Record {
             }
             self.hosts.clone_from(&flags.hosts.hosts);
         }
+
         self.issuer = flags.hosts.issuer.clone().or(self.issuer.take());
         if !ports.is_empty() {
             self.ports = ports.to_vec();
         }
+
         for name in self.variables.difference(&variables) {
             warnings.push(format!(
                 "the last deployment had --env {name}, and this one does not; .env can keep it"

@@ -25,7 +25,8 @@ const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "K
 pub struct Selection<'a> {
     /// Flags of the project.
     pub project: &'a ProjectArgs,
-    /// Directory of `orlop deploy`. Without it, there must be a Compose project, which can be in a parent directory.
+    /// Directory of `orlop deploy`. Without it, there must be a Compose project, which can be in a
+    /// parent directory.
     pub directory: Option<&'a Path>,
     /// Flags for a directory with only a Dockerfile.
     pub service: &'a ServiceArgs,
@@ -47,7 +48,8 @@ pub struct Source {
 
 /// Description of an application.
 pub enum Content {
-    /// Compose project. It is loaded with the variables of the cluster, which gives its origin and its directory.
+    /// Compose project. It is loaded with the variables of the cluster, which gives its origin and
+    /// its directory.
     Compose(Box<Options>),
     /// Only a Dockerfile, in the current directory of the options.
     Dockerfile(Box<Options>),
@@ -55,9 +57,11 @@ pub enum Content {
     Manifests(Vec<Document>, Option<PathBuf>),
 }
 
-/// Returns whether a file is meant to have manifests, even if they are invalid. Other tools have YAML and JSON files too.
+/// Returns whether a file is meant to have manifests, even if they are invalid. Other tools have
+/// YAML and JSON files too.
 fn has_manifests(path: &Path) -> bool {
-    // Skipping an unreadable file would prune its objects. The caller reports the error when it reads the file.
+    // Skipping an unreadable file would prune its objects. The caller reports the error when it
+    // reads the file.
     let Ok(text) = read_limited(path, MAX_FILE_SIZE) else {
         return !path.is_dir();
     };
@@ -105,11 +109,13 @@ fn read_manifests(path: &Path, watcher: &Watcher) -> Result<Vec<Document>> {
 
     let (files, skipped): (Vec<_>, Vec<_>) =
         files.into_iter().partition(|file| has_manifests(file));
-    for file in skipped.iter().filter(|_| !files.is_empty()) {
-        report!(
-            "warning: {} is skipped, because it has no apiVersion and kind",
-            file.display()
-        );
+    if !files.is_empty() {
+        for file in skipped {
+            report!(
+                "warning: {} is skipped, because it has no apiVersion and kind",
+                file.display()
+            );
+        }
     }
 
     let mut documents = Vec::new();
@@ -198,7 +204,11 @@ impl Selection<'_> {
                 self.service.is_empty() && options.env_files.is_empty(),
                 "--port, --env and --env-file do not apply to manifests; change those instead"
             );
-            let own = common_namespace(&documents).filter(|_| self.project.name.is_none());
+            let own = if self.project.name.is_none() {
+                common_namespace(&documents)
+            } else {
+                None
+            };
             let ids = documents
                 .iter()
                 .map(|document| ObjectId::of(&document.value));
@@ -238,7 +248,8 @@ impl Selection<'_> {
         })
     }
 
-    /// Returns whether the directory itself has or names a Compose file. That of a parent is another application.
+    /// Returns whether the directory itself has or names a Compose file. A file in a parent
+    /// directory describes another application.
     fn has_compose_file(&self, options: &Options, watcher: &Watcher) -> Result<bool> {
         let directory = &options.current_directory;
         let track = |path: &Path| {

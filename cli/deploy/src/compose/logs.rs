@@ -19,7 +19,10 @@ use crate::project::ProjectArgs;
 #[derive(Args, Debug)]
 #[command(after_help = examples(&[
     ("Stream the logs of two services, through restarts and rollouts", "orlop compose logs -f --tail 20 web db"),
-    ("Search last night's logs, also those of deleted pods", "orlop compose logs --since 12h --until 6h --grep 'panic|timeout'"),
+    (
+        "Search last night's logs, also of deleted pods",
+        "orlop compose logs --since 12h --until 6h --grep 'panic|timeout'",
+    ),
 ]))]
 // As in Docker, `-n` is `--tail`. This takes the place of the global option, which gets its value.
 #[command(arg(Arg::new("namespace").long("namespace").value_name("NAMESPACE").help("Namespace to use")))]
@@ -27,11 +30,12 @@ pub struct LogsArgs {
     /// Services. Default: all
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
-    /// Stream new lines until interrupted, also those of new pods
+    /// Stream new lines until interrupted, also from new pods
     #[arg(short, long)]
     follow: bool,
     /// Number of recent lines to show for each container, or `all`
-    #[arg(short = 'n', long, value_name = "LINES", default_value = "all", allow_negative_numbers = true, value_parser = parse_tail)]
+    #[arg(short = 'n', long, value_name = "LINES", default_value = "all")]
+    #[arg(allow_negative_numbers = true, value_parser = parse_tail)]
     tail: i64,
     /// Only lines after a time, such as 2026-01-31T12:00:00Z, or newer than a duration, such as 5m
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
@@ -53,12 +57,13 @@ pub struct LogsArgs {
     no_color: bool,
 }
 
-fn parse_tail(text: &str) -> Result<i64, &'static str> {
+fn parse_tail(text: &str) -> anyhow::Result<i64> {
     if text == "all" {
         return Ok(-1);
     }
-    text.parse()
-        .map_err(|_| "expected a number or `all`; for a namespace, write --namespace")
+    text.parse().map_err(|_| {
+        anyhow::anyhow!("expected a number or `all`; for a namespace, write --namespace")
+    })
 }
 
 /// Runs `compose logs`.
@@ -85,12 +90,10 @@ pub async fn run(
 
     let labels = arguments.selector(deployed.app.name(), &deployed.spec)?;
     let containers = arguments.containers(&deployed.spec);
-    if arguments
+    let count = arguments
         .print(&deployed.session, labels, containers)
-        .await?
-        == 0
-        && arguments.tail != 0
-    {
+        .await?;
+    if count == 0 && arguments.tail != 0 {
         report!(
             "No lines found. If a service has not started, see `{}`.",
             deployed.why()
@@ -146,12 +149,13 @@ impl LogsArgs {
             .collect()
     }
 
-    /// Returns the label selector of the pods that have the services. Fails if one of them is not deployed.
+    /// Returns the label selector of the pods that have the services. Fails if one of them is not
+    /// deployed.
     fn selector(&self, app: &str, spec: &AppSpec) -> Result<String> {
         let templates: Vec<_> = self
             .services
             .iter()
-            .map(|it| template_of(spec, it))
+            .map(|service| template_of(spec, service))
             .collect::<Result<_>>()?;
         let labels = templates
             .iter()

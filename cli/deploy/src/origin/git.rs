@@ -1,8 +1,9 @@
 //! Reads the Git repository of a project, and runs no program that the project names.
 //!
-//! Git obeys the `config` of any directory that has `HEAD`, `objects` and `refs`, and such a directory can be committed.
-//! A `.git` cannot be committed, so Git runs only in the directory that has it. An unpacked archive can bring even a
-//! `.git`, so the settings that start programs are turned off too.
+//! Git obeys the `config` of any directory that has `HEAD`, `objects` and `refs`, and such a
+//! directory can be committed. A `.git` cannot be committed, so Git runs only in the directory that
+//! has it. An unpacked archive can bring even a `.git`, so the settings that start programs are
+//! turned off too.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,8 +24,8 @@ pub(super) struct WorkTree {
     pub project: String,
 }
 
-/// Returns the arguments that turn off the filter drivers among the names of settings, which end with NUL characters.
-/// Returns `None` if a name cannot be passed to Git unchanged.
+/// Returns the arguments that turn off the filter drivers among the names of settings, which end
+/// with NUL characters. Returns `None` if a name cannot be passed to Git unchanged.
 fn without_filters(names: &str) -> Option<Vec<String>> {
     let mut arguments = Vec::new();
     for name in names.split('\0').filter(|name| name.starts_with("filter.")) {
@@ -60,8 +61,9 @@ impl WorkTree {
             .current_dir(&self.root)
             .args(["--no-optional-locks", "--literal-pathspecs"]);
         command.args(SETTINGS.into_iter().flat_map(|setting| ["-c", setting]));
-        // A partial clone would fetch missing objects, with a program that its configuration names. Older
-        // versions of Git ignore the first variable. They may use only a protocol that no project can have defined.
+        // A partial clone would fetch missing objects, with a program that its configuration names.
+        // Older versions of Git ignore the first variable. They may use only a protocol that no
+        // project can have defined.
         command.env("GIT_NO_LAZY_FETCH", "1");
         command.env(
             "GIT_ALLOW_PROTOCOL",

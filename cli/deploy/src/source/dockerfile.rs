@@ -18,12 +18,13 @@ const FILE: &str = "command line";
 /// Flags for a directory with only a Dockerfile.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ServiceArgs {
-    /// With only a Dockerfile: the port that gets the requests for --host (default: that of EXPOSE), or with PUBLIC, a
-    /// port to publish on the nodes; can be repeated. Later deployments keep the ports, until --port is given again
+    /// With only a Dockerfile: the port that gets the requests for --host (default: the port of
+    /// EXPOSE), or with PUBLIC, a port to publish on the nodes; can be repeated. Later deployments
+    /// keep the ports, until --port is given again
     #[arg(long = "port", value_name = "[PUBLIC:]PORT")]
     pub ports: Vec<String>,
-    /// With only a Dockerfile: a variable besides those of .env or --env-file, as NAME=VALUE, or NAME for that of the
-    /// environment; can be repeated
+    /// With only a Dockerfile: a variable in addition to .env or --env-file, as NAME=VALUE, or NAME
+    /// for its value in the environment; can be repeated
     #[arg(short, long = "env", value_name = "VARIABLE")]
     pub env: Vec<String>,
 }
@@ -62,7 +63,8 @@ impl ServiceArgs {
             .collect()
     }
 
-    /// Returns the project for the current directory of `options`. `ports` has the values of `--port`.
+    /// Returns the project for the current directory of `options`. `ports` has the values of
+    /// `--port`.
     pub fn project(
         &self,
         name: &str,
@@ -79,6 +81,7 @@ impl ServiceArgs {
                 variable.with_context(|| format!("--env {flag}: the variable is not set"))?;
             environment.insert(name, value.replace('$', "$$"));
         }
+
         let text = |path: &Path| path.to_string_lossy().replace('$', "$$");
         let mut env_files: Vec<_> = options
             .env_files
@@ -88,6 +91,7 @@ impl ServiceArgs {
         if env_files.is_empty() {
             env_files.push(json!({"path": ".env", "required": false}));
         }
+
         let dockerfile =
             Dockerfile::find(directory).map_or_else(|| "Dockerfile".to_owned(), |path| text(&path));
         let (published, exposed): (Vec<_>, Vec<_>) =
@@ -103,6 +107,7 @@ impl ServiceArgs {
         if let Some(port) = exposed.first().and_then(|port| port.parse::<u16>().ok()) {
             service["x-orlop"] = json!({"port": port});
         }
+
         let files = WithFile(
             files,
             directory.join(FILE),
