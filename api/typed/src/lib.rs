@@ -51,3 +51,4 @@ pub mod snapshot;
 pub mod storage;
 pub mod time;
 pub mod traefik;
+pub mod volume_transfer;

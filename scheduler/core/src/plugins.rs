@@ -29,6 +29,7 @@ mod pod_topology_spread;
 mod taint_toleration;
 pub(crate) mod volume_binding;
 mod volume_restrictions;
+mod volume_transfer;
 mod volume_zone;
 
 use std::fmt::Debug;
@@ -268,6 +269,7 @@ plugins! {
     network_attachments::NetworkAttachments,
     node_resources_fit::NodeResourcesFit,
     volume_restrictions::VolumeRestrictions,
+    volume_transfer::VolumeTransfer,
     node_volume_limits::NodeVolumeLimits,
     volume_binding::VolumeBinding,
     volume_zone::VolumeZone,

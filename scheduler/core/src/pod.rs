@@ -19,6 +19,7 @@ use api_typed::network_attachment::{ADDRESSES, PARENTS, has_networks};
 use api_typed::object::{Object, ObjectKey};
 use api_typed::pod::{is_terminal, node_name, phase};
 use api_typed::storage::pod_claims;
+use api_typed::volume_transfer::{EXCLUSIVE, FILES_LABEL};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 
 pub use self::affinity::PodAffinity;
@@ -137,6 +138,13 @@ pub struct EquivalenceClass {
 // === impl PodInfo ===
 
 impl PodInfo {
+    /// Returns whether the pod imports or exports the files of its claims, and needs them alone.
+    pub(crate) fn is_exclusive_transfer(&self) -> bool {
+        self.labels
+            .get(FILES_LABEL)
+            .is_some_and(|mode| mode == EXCLUSIVE)
+    }
+
     /// Extracts the data of a pod.
     pub fn read(pod: &Pod) -> Self {
         let empty = PodSpec::default();

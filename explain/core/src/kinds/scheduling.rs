@@ -365,6 +365,7 @@ impl Unschedulable<'_> {
             Obstacle::Spread => self.spread(subject),
             Obstacle::NoTopologyLabel => self.no_topology_label(node, subject),
             Obstacle::ClaimInUse => self.claim_in_use(),
+Obstacle::ClaimInTransfer => self.claim_in_transfer(),
             Obstacle::VolumeElsewhere | Obstacle::Storage => self.storage(node, reason),
             Obstacle::Runtime => self
                 .about_template(

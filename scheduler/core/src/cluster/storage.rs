@@ -68,6 +68,8 @@ pub(crate) struct StorageCache {
     attachments: BTreeMap<(NodeName, AttachmentName), VolumeName>,
     /// Number of placed pods that use each claim.
     pods_per_claim: BTreeMap<ObjectKey, usize>,
+    /// Pairs of a claim and the UID of a placed pod that transfers its files, and needs it alone.
+    transfers: BTreeSet<(ObjectKey, String)>,
 }
 
 /// State of an object, and the state that it will have after a write of the scheduler.
@@ -242,13 +244,22 @@ impl StorageCache {
         self.pods_per_claim.contains_key(claim)
     }
 
+    /// Returns whether a placed pod needs a claim alone, to transfer its files.
+    pub(crate) fn is_transferred(&self, claim: &ObjectKey) -> bool {
+        self.transfers.iter().any(|(key, _)| key == claim)
+    }
+
     pub(super) fn add_user(&mut self, pod: &PodInfo) {
         for claim in &pod.claims {
             *self.pods_per_claim.entry(claim.key.clone()).or_default() += 1;
+            if pod.is_exclusive_transfer() {
+                self.transfers.insert((claim.key.clone(), pod.uid.clone()));
+            }
         }
     }
 
     pub(super) fn remove_user(&mut self, pod: &PodInfo) {
+        self.transfers.retain(|(_, uid)| *uid != pod.uid);
         for claim in &pod.claims {
             let Some(count) = self.pods_per_claim.get_mut(&claim.key) else {
                 continue;

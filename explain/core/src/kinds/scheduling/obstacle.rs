@@ -36,6 +36,8 @@ pub(super) enum Obstacle {
     NoTopologyLabel,
     /// Another pod has a ReadWriteOncePod claim.
     ClaimInUse,
+    /// The files of a claim are being imported or exported.
+    ClaimInTransfer,
     /// An existing volume cannot be used on the node.
     VolumeElsewhere,
     /// The node cannot get another volume.
@@ -73,6 +75,7 @@ impl Obstacle {
             "PodTopologySpread" if rule.resolved_by_preemption => Self::Spread,
             "PodTopologySpread" => Self::NoTopologyLabel,
             "VolumeRestrictions" => Self::ClaimInUse,
+            "VolumeTransfer" => Self::ClaimInTransfer,
             "VolumeZone" => Self::VolumeElsewhere,
             "VolumeBinding" if rule.message.contains("node affinity") => Self::VolumeElsewhere,
             "VolumeBinding" | "NodeVolumeLimits" => Self::Storage,
@@ -90,6 +93,7 @@ impl Obstacle {
             | Self::Repelled
             | Self::Spread
             | Self::HostPort
+            | Self::ClaimInTransfer
             | Self::ClaimInUse => 8,
             Self::Insufficient | Self::TooManyPods | Self::AddressInUse => 10,
             Self::Taint | Self::Other => 25,
@@ -139,6 +143,7 @@ pub(super) fn describe(reason: &Reason, claims: &str) -> String {
         Obstacle::Spread => format!("too many pods for the spread over {subject}"),
         Obstacle::NoTopologyLabel => format!("no label {subject}"),
         Obstacle::ClaimInUse => "a ReadWriteOncePod claim is in use".to_owned(),
+        Obstacle::ClaimInTransfer => "a claim is being imported or exported".to_owned(),
         Obstacle::VolumeElsewhere => format!("no access to the volume of claim {claims}"),
         Obstacle::NodeTooSmall
         | Obstacle::Insufficient

@@ -4,6 +4,7 @@
 
 use api_typed::object::Object as _;
 use api_typed::storage::claim_access_modes;
+use api_typed::volume_transfer::IMPORTING;
 use explain_types::fix::Fix;
 use explain_types::{Finding, ObjectId};
 use k8s_openapi::api::core::v1::Pod;
@@ -182,6 +183,24 @@ impl Unschedulable<'_> {
         }
         let message = "has a ReadWriteOncePod claim that is reserved for another pod";
         self.about_template("ClaimInUse", "spec.volumes", message)
+    }
+
+    pub(super) fn claim_in_transfer(&self) -> Finding {
+        for claim in self.claims() {
+            if let Some(command) = claim.annotation(IMPORTING) {
+                let message = "has an unfinished import, so no pod may use it";
+                let advice = format!(
+                    "if the import was interrupted, repeat `{command}`, or give it up with `orlop \
+                     volume import {} --abort -n {}`",
+                    claim.name(),
+                    claim.namespace()
+                );
+                return Finding::broken("ClaimInTransfer", ObjectId::of(&*claim), message)
+                    .advice(advice);
+            }
+        }
+        let message = "waits for `orlop volume import` or `orlop volume export` to end";
+        self.about_template("ClaimInTransfer", "spec.volumes", message)
     }
 
     pub(super) fn address_in_use(&self, address: &str) -> Finding {
