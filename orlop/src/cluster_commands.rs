@@ -68,6 +68,9 @@ pub enum InternalCommand {
     ServerAgent,
     /// Demo workload.
     Workload(demo_server::DemoServerArgs),
+    /// Processes of a pod that reads and writes the files of claims.
+    #[command(subcommand)]
+    Files(volume_files::program::FilesCommand),
     /// Process of `orlop doctor`.
     ProbeHost,
     /// Process that keeps the DNS port of a node open.
@@ -217,6 +220,7 @@ impl InternalCommand {
             }
             Self::Agent { file } => run_child(agent_process::run_as_child(file), ProcessRole::Node),
             Self::ServerAgent => run_child(agent_process::run_for_server(), ProcessRole::Node),
+            Self::Files(command) => Ok(command.run().map(|()| ExitCode::SUCCESS)?),
             Self::ProbeHost => Ok(doctor::probe_process::run()),
             Self::DnsSockets => Ok(agent_process::dns_sockets::hold()
                 .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)),

@@ -15,7 +15,7 @@ pub mod lookup;
 mod names;
 mod output;
 pub mod pack;
-mod progress;
+pub mod progress;
 mod recovery_file;
 #[cfg(test)]
 mod tests;

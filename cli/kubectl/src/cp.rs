@@ -306,7 +306,7 @@ impl Container<'_> {
         let mut words = self.prefix.to_vec();
         words.extend(command.iter().map(|word| (*word).to_owned()));
         connection::communicate(
-            self.session,
+            &self.session.client,
             self.pod,
             self.name,
             Some(&words),

@@ -12,7 +12,7 @@ use super::manifest::FilenameArgs;
 use super::{flag_help, pod_lookup};
 use crate::help::examples;
 
-pub(crate) mod connection;
+pub mod connection;
 mod detach;
 pub(crate) mod terminal;
 
@@ -168,7 +168,16 @@ async fn connect(
         received: 0,
         escapes_errors: false,
     };
-    match connection::communicate(session, pod, &container, command, input, &mut output).await {
+    match connection::communicate(
+        &session.client,
+        pod,
+        &container,
+        command,
+        input,
+        &mut output,
+    )
+    .await
+    {
         // Other commands succeed after this error, but here the result of the process is unknown.
         Err(error) if error.is_broken_pipe() => Err(Error::Exit(BROKEN_PIPE)),
         status => check_exit_status(status?, streams.quiet),

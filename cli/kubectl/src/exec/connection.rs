@@ -13,7 +13,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::DetachKeys;
 use super::terminal::{self, RawMode};
-use crate::client_config::{CliSession, text_at};
+use crate::client_config::text_at;
 use crate::error::{Error, Result, message};
 use crate::pod_lookup;
 use crate::terminal_text::escape;
@@ -55,7 +55,7 @@ pub struct Output {
 /// Runs a command in a container, or attaches to its process if there is no command. Returns its status after all its
 /// output, or `None` if the connection broke.
 pub async fn communicate(
-    session: &CliSession,
+    client: &client::Client,
     pod: &Value,
     container: &str,
     command: Option<&[String]>,
@@ -68,7 +68,7 @@ pub async fn communicate(
             "cannot exec into a container in a completed pod; current phase is {phase}"
         ));
     }
-    let Some(client) = session.client.kube() else {
+    let Some(client) = client.kube() else {
         return message("exec and attach need a connection over the network");
     };
 
