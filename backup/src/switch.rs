@@ -13,7 +13,7 @@ use admin_types::restore::RestoreLock;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::json::fields::{items, text};
 use api_typed::app::{App, Phase, has_completed};
-use api_typed::backup::{DATA_REPLACED, RESTORE_NUMBERS, restore_numbers};
+use api_typed::backup::{DATA_REPLACED, RESTORE_NUMBERS, with_restore_number};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, is_terminal};
@@ -32,8 +32,6 @@ use transfer::VolumeId;
 use crate::cluster::{Cluster, STOP_TIMEOUT, retry, volume_id};
 use crate::namespace_lock::{self, restore_lock};
 
-/// Maximum number of restores that a claim records.
-const MAX_RESTORE_NUMBERS: usize = 64;
 /// Time limit for the pods to become ready with the new data.
 const READY_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -157,15 +155,7 @@ pub(crate) fn execute(
 
         let claim = cluster.get::<PersistentVolumeClaim>(Some(namespace), &switch.claim)?;
         let latest = number.to_string();
-        let mut numbers = match &claim {
-            Some(claim) => restore_numbers(&claim.metadata),
-            None => Vec::new(),
-        };
-        numbers.push(&latest);
-        // An interrupted run may have recorded this number already.
-        numbers.dedup();
-        let excess = numbers.len().saturating_sub(MAX_RESTORE_NUMBERS);
-        let numbers = numbers[excess..].join(",");
+        let numbers = with_restore_number(&claim.unwrap_or_default().metadata, number);
 
         let mut patch = switch.patch.clone();
         patch["metadata"] =

@@ -7,6 +7,7 @@ mod objects;
 mod one_shots;
 mod provenance;
 mod running;
+pub mod snapshots;
 mod start_order;
 mod summary;
 mod template;

@@ -47,6 +47,19 @@ pub fn restore_numbers(claim: &ObjectMeta) -> Vec<&str> {
         .collect()
 }
 
+/// Returns the value of [`RESTORE_NUMBERS`] after the restore with this number.
+pub fn with_restore_number(claim: &ObjectMeta, number: u64) -> String {
+    const MAX_NUMBERS: usize = 64;
+
+    let latest = number.to_string();
+    let mut numbers = restore_numbers(claim);
+    numbers.push(&latest);
+    // An interrupted run may have recorded this number already.
+    numbers.dedup();
+    numbers.drain(..numbers.len().saturating_sub(MAX_NUMBERS));
+    numbers.join(",")
+}
+
 /// Returns a text that changes when a claim is created again, or gets other data from a restore.
 pub fn data_identity(claim: &ObjectMeta) -> String {
     [
