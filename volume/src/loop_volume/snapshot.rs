@@ -16,7 +16,7 @@ use crate::ext4;
 use crate::loop_device::LoopDevice;
 
 /// Directory of the snapshots in the directory of a node.
-const SNAPSHOTS_DIR: &str = "local-snapshots";
+pub(super) const SNAPSHOTS_DIR: &str = "local-snapshots";
 
 /// Snapshot to take.
 #[derive(Clone, Debug)]
