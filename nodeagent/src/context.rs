@@ -105,6 +105,8 @@ impl KubeletContext {
         });
         let kubelet_dir = Arc::new(KubeletDir::new(&config));
         let objects = ReferencedObjects::new(&client, informers.disk_cache().cloned());
+        let volumes =
+            VolumeManager::new(&config, &informers, recorder.clone(), kubelet_dir.clone());
         Arc::new(Self {
             machine: machine::machine_info(&config, &runtime.version()),
             tokens: TokenManager::new(client.clone(), objects.saved.clone()),
@@ -114,7 +116,8 @@ impl KubeletContext {
             devices: DeviceManager::new(&config.data_dir),
             dra: DraManager::new(&config, client.clone()),
             logs: PodLogs::new(&config),
-            volumes: VolumeManager::new(&config, &informers, recorder.clone(), kubelet_dir.clone()),
+            freezer: volumes.freezer.clone(),
+            volumes,
             kubelet_dir,
             config,
             client,
@@ -122,7 +125,6 @@ impl KubeletContext {
             runtime,
             recorder,
             settings,
-            freezer: Arc::default(),
             transfers: TaskTracker::new(),
             pod_ips: Mutex::default(),
             pressure: watch::Sender::default(),

@@ -24,7 +24,7 @@ use nodeagent_core::replaced_volumes::{Expiry, ReplacedVolumes};
 use parking_lot::Mutex;
 use tracing::{debug, warn};
 use volume_store::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
-use volume_store::loop_volume::{self, LoopVolume, replaced};
+use volume_store::loop_volume::{self, LoopVolume, release_snapshot, replaced};
 
 use crate::machine;
 
@@ -52,6 +52,7 @@ pub(crate) struct LocalDisk {
     /// attached forever.
     inherited: BTreeMap<PathBuf, Mutex<Option<LoopVolume>>>,
     replaced: Mutex<ReplacedVolumes>,
+    snapshots: Mutex<ReplacedVolumes>,
     /// Replaced files that were deleted for lack of space, and have no event yet.
     deleted_early: Mutex<Vec<PathBuf>>,
     started: Instant,
@@ -119,6 +120,7 @@ impl LocalDisk {
                 .map(|volume| (volume.path().to_owned(), Mutex::new(Some(volume))))
                 .collect(),
             replaced: Mutex::default(),
+            snapshots: Mutex::new(ReplacedVolumes::for_snapshots()),
             deleted_early: Mutex::default(),
             started: Instant::now(),
         }
@@ -237,12 +239,32 @@ impl LocalDisk {
         self.reclaim(bytes, copy_reserve)
     }
 
+    /// Like [`LocalDisk::require_copy_space`], but deletes no files. A snapshot that is about to be
+    /// copied could be among them.
+    pub(crate) fn wait_for_copy_space(&self, bytes: u64) -> io::Result<()> {
+        self.wait_for_space(bytes, copy_reserve)
+    }
+
+    /// Fails unless this many bytes are unused now, besides the reserve.
+    pub(crate) fn check_unused_space(&self, bytes: u64) -> io::Result<()> {
+        let disk = self.disk_without_holes()?;
+        if bytes > disk.available.saturating_sub(volume_reserve(disk.capacity)) {
+            return Err(io::Error::other("the disk of the node had no room"));
+        }
+        Ok(())
+    }
+
+    /// Returns the files that are deleted when their space is needed, in that order.
+    fn expendable_files(&self) -> io::Result<Vec<replaced::ReplacedFile>> {
+        let mut files = release_snapshot::list(&self.ledger.data_dir)?;
+        files.extend(replaced::list(&self.ledger.data_dir)?);
+        files.sort_by_key(|file| file.number);
+        Ok(files)
+    }
+
     /// Like [`LocalDisk::require_space`], but frees nothing.
     pub(crate) fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let freeable_bytes: u64 = replaced::list(&self.ledger.data_dir)?
-            .iter()
-            .map(|file| file.bytes)
-            .sum();
+        let freeable_bytes: u64 = self.expendable_files()?.iter().map(|file| file.bytes).sum();
         let disk = self.disk_without_holes()?;
         let shared = self
             .ledger
@@ -256,17 +278,26 @@ impl LocalDisk {
             .map_err(io::Error::other)
     }
 
-    /// Deletes the oldest replaced file of a volume if it has expired, or if the disk is short.
+    /// Deletes the oldest replaced file and the oldest snapshot from before a release, if they have
+    /// expired or the disk is short.
     pub(crate) fn expire_replaced(&self) -> io::Result<()> {
-        let files = replaced::list(&self.ledger.data_dir)?;
+        let dir = &self.ledger.data_dir;
+        self.expire_oldest(&release_snapshot::list(dir)?, &self.snapshots)?;
+        self.expire_oldest(&replaced::list(dir)?, &self.replaced)
+    }
+
+    fn expire_oldest(
+        &self,
+        files: &[replaced::ReplacedFile],
+        ages: &Mutex<ReplacedVolumes>,
+    ) -> io::Result<()> {
         let Some(oldest) = files.first() else {
             return Ok(());
         };
 
         let numbers: Vec<u64> = files.iter().map(|file| file.number).collect();
         let space = self.space()?;
-        let expiry = self
-            .replaced
+        let expiry = ages
             .lock()
             .expiry_of_oldest(&numbers, space, self.started.elapsed());
         match expiry {
@@ -281,7 +312,7 @@ impl LocalDisk {
     }
 
     fn delete_replaced(&self, file: &replaced::ReplacedFile, expiry: Expiry) -> io::Result<()> {
-        warn!(path = ?file.path, ?expiry, "deleting the replaced file of a local volume");
+        warn!(path = ?file.path, ?expiry, "deleting an earlier file of a local volume");
         file.delete()?;
         if expiry == Expiry::Space {
             self.deleted_early.lock().push(file.path.clone());
@@ -292,7 +323,7 @@ impl LocalDisk {
     /// Deletes replaced files, the oldest first, until `bytes` fit. Deletes nothing if `bytes`
     /// would not fit even without all of these files.
     fn reclaim_replaced(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
-        let files = replaced::list(&self.ledger.data_dir)?;
+        let files = self.expendable_files()?;
         for (index, file) in files.iter().enumerate() {
             let disk = self.disk_without_holes()?;
             let spare = self
@@ -315,7 +346,10 @@ impl LocalDisk {
     /// have given back enough free space. `reserve_of` returns the reserve for a disk's capacity.
     fn reclaim(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
         self.reclaim_replaced(bytes, reserve_of)?;
+        self.wait_for_space(bytes, reserve_of)
+    }
 
+    fn wait_for_space(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
         let started = Instant::now();
         while started.elapsed() < RECLAIM_TIMEOUT {
             let disk = self.disk_without_holes()?;

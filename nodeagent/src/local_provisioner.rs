@@ -185,7 +185,7 @@ fn report_deleted_files(node: &KubeletContext) {
     for path in node.volumes.local_disk.take_deleted_early() {
         let message = format!(
             "Deleted {} because the disk is short of space; \
-             `orlop volume recover` no longer has this file",
+             `orlop volume recover` and `orlop rollout undo` no longer have this file",
             path.display()
         );
         node.recorder.event(
@@ -286,6 +286,7 @@ fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<(
             for content in Content::ALL {
                 volume(name, content)?.delete()?;
             }
+            loop_volume::release_snapshot::delete_all(&config.data_dir, name)?;
             // The state of the replication has the same name for either content.
             Source::open(&config.data_dir, volume(name, Content::Ext4)?.id())?.forget()
         }

@@ -19,6 +19,7 @@ mod nfs;
 mod ownership;
 mod publish;
 mod refresh;
+mod release_snapshot;
 pub(crate) mod replicated;
 pub(crate) mod shared;
 mod unpublish;
@@ -42,6 +43,7 @@ use nodeagent_core::volume::usage::VolumeUsage;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio_util::task::TaskTracker;
+use volume_store::loop_volume::Freezer;
 
 use self::driver::{DriverError, NodeDriver, Request};
 use self::loop_volume::Sources;
@@ -64,6 +66,8 @@ pub(crate) struct VolumeManager {
     pub(crate) local_disk: Arc<LocalDisk>,
     /// Volumes that the node sends to their replicas.
     pub(crate) sources: Sources,
+    /// Freezes the file systems of local volumes.
+    pub(crate) freezer: Arc<Freezer>,
     /// Origin of the times of replicated volumes.
     pub(crate) started: Instant,
     config: KubeletConfig,
@@ -104,6 +108,8 @@ struct State {
     /// Volumes that this process has published, by pod uid and volume name. Volumes of an earlier
     /// process are published again, because the host may have restarted.
     published: BTreeMap<(String, String), Arc<Published>>,
+    /// Time that snapshots have delayed each pod, by its uid.
+    snapshot_delays: BTreeMap<String, Duration>,
     /// Locks by unique volume name.
     locks: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
 }
@@ -123,6 +129,8 @@ struct ClaimState {
     key: ObjectKey,
     /// Size to which this node has expanded the volume.
     bytes: i64,
+    /// Whether an App had requested a snapshot when the pod asked for the volume.
+    has_snapshot_request: bool,
     /// Last measurement. `None` if it has failed, or the driver reports no usage.
     usage: Option<VolumeUsage>,
     /// `None` unless the claim asks to be expanded when it fills.
@@ -229,6 +237,7 @@ impl VolumeManager {
         Self {
             local_disk,
             sources,
+            freezer: Arc::default(),
             started: Instant::now(),
             config: config.clone(),
             client: informers.client().clone(),

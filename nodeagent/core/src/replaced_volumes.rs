@@ -1,4 +1,5 @@
-//! Decides when the files of volumes that a restore or a move has replaced are deleted.
+//! Decides when the files of volumes that a restore or a move has replaced are deleted, and the
+//! snapshots from before a release.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,6 +8,8 @@ use api_typed::local_volume::Space;
 
 /// Time for which a replaced file is kept.
 const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+/// Time for which the snapshot from before a release is kept. It outlasts a long weekend.
+const SNAPSHOT_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Replaced files are deleted early if volumes can take less than this percentage of the disk, and
 /// less than [`MAX_HEADROOM_BYTES`].
 const HEADROOM_PERCENT: u64 = 2;
@@ -14,21 +17,39 @@ const MAX_HEADROOM_BYTES: u64 = 1 << 30;
 
 /// Ages of the replaced files. They are measured with the monotonic clock, so a restart of the
 /// agent prolongs them, and no step of the wall clock shortens them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ReplacedVolumes {
+    retention: Duration,
     first_seen: BTreeMap<u64, Duration>,
 }
 
 /// Reason why a replaced file is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// It was kept for a day.
+    /// It was kept for its whole time.
     Age,
     /// The disk is short. Users may still count on the file, and must be told.
     Space,
 }
 
+impl Default for ReplacedVolumes {
+    fn default() -> Self {
+        Self {
+            retention: RETENTION,
+            first_seen: BTreeMap::new(),
+        }
+    }
+}
+
 impl ReplacedVolumes {
+    /// Returns the ages for the snapshots from before releases.
+    pub fn for_snapshots() -> Self {
+        Self {
+            retention: SNAPSHOT_RETENTION,
+            ..Self::default()
+        }
+    }
+
     /// Returns why the oldest file must be deleted, if it must. `numbers` identify all files, the
     /// oldest first.
     pub fn expiry_of_oldest(
@@ -43,7 +64,7 @@ impl ReplacedVolumes {
         self.first_seen = numbers.iter().map(first_seen).collect();
 
         let oldest_seen_at = *self.first_seen.values().next()?;
-        if now.saturating_sub(oldest_seen_at) >= RETENTION {
+        if now.saturating_sub(oldest_seen_at) >= self.retention {
             return Some(Expiry::Age);
         }
 

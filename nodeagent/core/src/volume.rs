@@ -4,6 +4,7 @@ pub mod auto_expand;
 pub mod expansion;
 pub mod mount_table;
 pub mod policy;
+pub mod release_snapshot;
 pub mod spec;
 pub mod usage;
 

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use api::component::storage::is_read_write_once;
 use api_typed::app::APP_LABEL;
+use api_typed::app::snapshots::SNAPSHOT_REQUEST;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -70,6 +71,7 @@ impl VolumeManager {
         let state = ClaimState {
             key: claim.key(),
             bytes,
+            has_snapshot_request: claim.annotation(SNAPSHOT_REQUEST).is_some(),
             usage: None,
             fullness: None,
         };
@@ -170,6 +172,12 @@ impl VolumeManager {
             .is_some_and(|claim| policy::only_reads(pod_volume.pod, &claim.key.name));
         if claim.is_some() && !only_reads {
             self.check_stopping_writers(&request.volume, &record)?;
+        }
+        if let Some(claim) = &claim
+            && claim.has_snapshot_request
+        {
+            self.prepare_for_release(pod_volume, &claim.key.name, &request.volume, &record)
+                .await?;
         }
         self.stage(pod_volume, &*driver, &request, &record).await?;
         // Pods share the staged volume, so only the pod's own mount becomes read-only.

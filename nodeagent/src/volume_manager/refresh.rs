@@ -34,6 +34,9 @@ impl VolumeManager {
             return;
         };
 
+        self.refresh_snapshot_state(&claim, &published.request.volume)
+            .await;
+
         let node_bytes = state.lock().bytes;
         let due_expansion = expansion::due(&claim, volume, node_bytes);
         if let Some(reason) = due_expansion {

@@ -22,6 +22,7 @@ impl VolumeManager {
         let records: Vec<_> = {
             let mut state = self.state();
             state.published.retain(|(uid, _), _| uid != pod_uid);
+            state.snapshot_delays.remove(pod_uid);
             state
                 .table
                 .records()
