@@ -7,6 +7,7 @@ mod objects;
 mod one_shots;
 mod provenance;
 mod running;
+mod settings;
 pub mod snapshots;
 mod start_order;
 mod summary;
@@ -36,6 +37,7 @@ pub use self::objects::{
 pub use self::one_shots::{JobInputs, as_job, has_completed};
 pub use self::provenance::{CHANGED_BY, Commit, PROVENANCE, Provenance};
 pub use self::running::{KeptService, LostRevision, refers_to};
+pub use self::settings::SETTINGS_CAUSE;
 pub use self::start_order::{Dependency, SpecError, StartCondition, Workload, format_dependencies};
 pub use self::template::{
     pod_configuration, pod_inputs, pod_template, pod_template_mut, template_pointer,
@@ -387,6 +389,7 @@ impl AppStatus {
 
     /// Returns the revision that a failure of revision `number` returns to: the last successful one before it, or else
     /// the last one that was superseded while it was ready.
+    /// A change of settings that was superseded while it was ready counts as successful.
     pub fn fallback(&self, number: i64) -> Option<&Revision> {
         let earlier = || {
             self.revisions
@@ -398,7 +401,9 @@ impl AppStatus {
             revision.phase == Phase::Superseded && revision.ready_at.is_some()
         };
         earlier()
-            .find(|revision| revision.phase == Phase::Succeeded)
+            .find(|revision| {
+                revision.phase == Phase::Succeeded || self.has_accepted_settings(revision)
+            })
             .or_else(|| earlier().find(was_ready))
     }
 }

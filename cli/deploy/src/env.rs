@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use api_typed::app::App;
+use api_typed::app::{App, SETTINGS_CAUSE};
 use clap::{Args, Subcommand};
 use compose_core::{Changes, check_changes};
 use compose_model::MAX_FILE_SIZE;
@@ -38,7 +38,8 @@ const EXAMPLES: &[(&str, &str)] = &[
 /// List, set and remove the variables that the cluster has for an App
 ///
 /// They act as lines of the project's .env, and win over that file and the shell. A change is a revision, which
-/// replaces the services whose environment changes. A rollback returns the earlier values.
+/// replaces the services whose environment changes. If that revision fails, the previous values
+/// return. The failure of a later release does not undo the change.
 #[derive(Args, Debug)]
 #[command(after_help = examples(EXAMPLES))]
 pub struct EnvArgs {
@@ -114,7 +115,7 @@ async fn execute(arguments: &EnvArgs) -> Result<()> {
     let mut flags = RolloutArgs::defaults()?;
     flags.wait = arguments.wait;
     flags.message = Some(format!(
-        "orlop env {verb} {}",
+        "{SETTINGS_CAUSE}{verb} {}",
         Vec::from_iter(changes.keys().cloned()).join(" ")
     ));
     flags.consent.yes = arguments.yes;
@@ -186,7 +187,7 @@ async fn list(session: &CliSession, name: &str, show_values: bool) -> Result<()>
     let all = Stored::read(&session.client, &session.namespace, name, app.as_ref())
         .await?
         .list();
-    let Some(width) = all.iter().map(|it| it.name.len().max(4)).max() else {
+    let Some(width) = all.iter().map(|variable| variable.name.len().max(4)).max() else {
         report!(
             "The cluster has no variables for app/{name} in the namespace {}",
             session.namespace
@@ -239,7 +240,12 @@ async fn change(mut deployment: Deployment<'_>, changes: &Changes, stage: bool) 
             value.is_some() || exists,
             "{name} is not set in the cluster; nothing was changed"
         );
-        if value.is_some() && stored.running.as_ref().is_some_and(|it| !it.uses(name)) {
+        if value.is_some()
+            && stored
+                .running
+                .as_ref()
+                .is_some_and(|running| !running.uses(name))
+        {
             report!(
                 "warning: nothing uses {name}; add it to the `environment` of a service, and deploy"
             );
@@ -260,7 +266,8 @@ async fn change(mut deployment: Deployment<'_>, changes: &Changes, stage: bool) 
             .await?;
         }
     }
-    let Some(app) = state.app.as_ref().filter(|_| !stage) else {
+    let app_to_change = if stage { None } else { state.app.as_ref() };
+    let Some(app) = app_to_change else {
         target.prepare(state, None).await?;
         variables::write(target, &stored, changes, true).await?;
         print_result(&format!(

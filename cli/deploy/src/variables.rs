@@ -68,7 +68,8 @@ pub async fn load(
         }
     }
 
-    if state.app.is_none() && stored.generated.is_empty() && names.iter().any(|it| is_kept(it)) {
+    if state.app.is_none() && stored.generated.is_empty() && names.iter().any(|name| is_kept(name))
+    {
         let claims =
             cluster::list::<PersistentVolumeClaim>(&target.client, Some(&target.namespace)).await?;
         if claims
@@ -138,23 +139,24 @@ async fn domain(
     let mut addresses = Vec::from_iter(
         nodes
             .iter()
-            .filter_map(|it| it.status.as_ref()?.addresses.as_ref())
+            .filter_map(|node| node.status.as_ref()?.addresses.as_ref())
             .flatten(),
     );
-    addresses.sort_by_key(|it| it.type_ != "ExternalIP");
+    addresses.sort_by_key(|address| address.type_ != "ExternalIP");
     // Error ignored: names and IPv6 addresses are skipped.
     let domains = Vec::from_iter(
         addresses
             .iter()
-            .filter_map(|it| it.address.parse().ok())
+            .filter_map(|address| address.address.parse().ok())
             .map(wildcard_domain),
     );
 
     let last = earlier
         .values()
         .filter_map(|value| Some(value.split_once('.')?.1))
-        .find(|it| it.starts_with("orlop-"));
-    let last = last.filter(|last| domains.is_empty() || domains.iter().any(|it| it == last));
+        .find(|domain| domain.starts_with("orlop-"));
+    let last =
+        last.filter(|last| domains.is_empty() || domains.iter().any(|domain| domain == last));
     Ok(last
         .or(domains.first().map(String::as_str))
         .unwrap_or("localhost")
@@ -230,7 +232,7 @@ pub async fn store_generated(target: &Target, state: &State) -> Result<()> {
     let Some(next) = state
         .variables
         .as_ref()
-        .filter(|it| !it.generated.is_empty())
+        .filter(|variables| !variables.generated.is_empty())
     else {
         return Ok(());
     };

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::app::current::{current, running_spec};
+use super::app::current::{current, running_spec, stored_revisions};
 use crate::error::{Error, Result, message};
 
 /// Entry of the Secret [`key_name`].
@@ -39,6 +39,9 @@ pub struct Stored {
     pub generated: BTreeMap<String, String>,
     /// Changes for the next deployment.
     pub staged: Changes,
+    /// Part of `staged` that only a revision has, because a later release was rolled back before the
+    /// change had been observed.
+    pub unapplied: Changes,
     /// Whether the Secret [`staging_name`] exists.
     pub has_staging: bool,
 }
@@ -76,6 +79,32 @@ fn decode<T: DeserializeOwned>(secret: &Secret, key: &str) -> Result<Option<T>> 
             secret.name()
         ))
     })
+}
+
+/// Returns the variables of [`api_typed::app::AppStatus::unapplied_settings`].
+async fn unapplied_settings(client: &Client, app: &App) -> Result<Option<Variables>> {
+    let Some(revision) = app
+        .status
+        .as_ref()
+        .and_then(|status| status.unapplied_settings())
+    else {
+        return Ok(None);
+    };
+    let stored = stored_revisions(client, app).await?;
+    let spec = stored
+        .iter()
+        .find_map(|stored| revision.verified_spec_of(stored));
+    let Some(name) = spec.as_ref().and_then(Variables::secret_name) else {
+        return Ok(None);
+    };
+
+    match client
+        .get_opt::<Secret>(Some(app.namespace()), name)
+        .await?
+    {
+        Some(secret) => decode(&secret, VARIABLES_KEY),
+        None => Ok(None),
+    }
 }
 
 // === impl Stored ===
@@ -142,7 +171,22 @@ impl Stored {
                     .map(|(name, value)| (name.clone(), value.clone())),
             );
         }
+
+        if let Some(settings) = unapplied_settings(client, app).await? {
+            stored.stage_differences(&settings.set);
+        }
         Ok(stored)
+    }
+
+    /// Stages the changes that lead to these values, unless a variable has a staged change already.
+    fn stage_differences(&mut self, values: &BTreeMap<String, String>) {
+        for name in self.set.keys().chain(values.keys()) {
+            let value = values.get(name);
+            if self.set.get(name) != value && !self.staged.contains_key(name) {
+                self.unapplied.insert(name.clone(), value.cloned());
+            }
+        }
+        self.staged.extend(self.unapplied.clone());
     }
 
     /// Returns all variables, ordered by name.
@@ -195,6 +239,9 @@ impl Stored {
         };
         let mut data = Map::from_iter([(LAST.to_owned(), encoded(json!(set)))]);
         data.insert(GENERATED.to_owned(), encoded(json!(self.generated)));
+        for (name, value) in &self.unapplied {
+            data.insert(format!("{STAGED}{name}"), encoded(json!(value)));
+        }
         for (name, value) in &self.staged {
             if changes.contains_key(name) || (changes.is_empty() && set.get(name) == value.as_ref())
             {

@@ -1,6 +1,6 @@
 //! Action that sets the `variable` of an App to `value`, or removes it if that is null.
 
-use api_typed::app::{App, CHANGE_CAUSE};
+use api_typed::app::{App, CHANGE_CAUSE, SETTINGS_CAUSE};
 use api_typed::object::Object as _;
 use client::core::object::RestMapping;
 use client::core::writes::PatchType;
@@ -62,7 +62,7 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     check_changes(&changes).or_else(|error| message(error.to_string()))?;
 
     let verb = if value.is_some() { "set" } else { "unset" };
-    let cause = format!("orlop env {verb} {variable}");
+    let cause = format!("{SETTINGS_CAUSE}{verb} {variable}");
     let stored = Stored::read(client, namespace, app.name(), Some(&app)).await?;
     let (spec, secrets) = stored.revision(client, &app, &changes).await?;
 
