@@ -65,6 +65,7 @@ PROBES: dict[str, Callable[[], bool]] = {
     # The results of scripts in e2e/clients.
     "clients/prepare-earlier-orlop": lambda: (clients_directory() / "earlier-orlop/orlop").exists(),
     "clients/prepare-apps": lambda: (clients_directory() / "apps/base.tar").exists(),
+    "clients/prepare-docker": lambda: (clients_directory() / "docker").exists(),
     "clients/prepare-guest": lambda: any(clients_directory().glob("guest/*/root.img")),
     # Paths of test programs that run in the guest; see vm/README.md.
     "ORLOP_TEST_VOLUME_TESTS": lambda: "ORLOP_TEST_VOLUME_TESTS" in os.environ,
