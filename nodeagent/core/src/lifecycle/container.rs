@@ -1,6 +1,8 @@
 //! State of one container of the pod: its instances, actions in flight, and reasons for waiting.
 
+use api_typed::app::MAY_COMPLETE;
 use api_typed::awaited_ports::AwaitedPorts;
+use api_typed::object::Object as _;
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxId};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -130,6 +132,9 @@ pub(super) struct ManagedContainer {
     pub(super) backoff_event_sent: bool,
     /// Why the agent stopped the current instance. `None` if it exited on its own or still runs.
     pub(super) stop_reason: Option<Box<str>>,
+    /// Whether the current instance did not end by itself, or may not have. Many programs exit
+    /// with 0 at their stop signal.
+    pub(super) was_interrupted: bool,
     /// Whether the notice about the restart of the current instance was emitted.
     pub(super) restart_notice_sent: bool,
     pub(super) probe_workers: Vec<ProbeWorker>,
@@ -317,6 +322,14 @@ impl ManagedContainer {
             return true;
         }
 
+        // A service of an App may end only by itself.
+        let is_service = self.role == ContainerType::App
+            && pod::restart_policy(pod) == RestartPolicy::Always
+            && pod.annotation(MAY_COMPLETE).is_some();
+        if is_service && self.was_interrupted {
+            return true;
+        }
+
         let policy = match spec {
             Some(spec) => pod::container_restart_policy(pod, spec),
             None => RestartPolicy::Always,
@@ -346,6 +359,7 @@ impl ManagedContainer {
         self.shifted_exit_time = None;
         self.backoff_event_sent = false;
         self.stop_reason = None;
+        self.was_interrupted = false;
         self.restart_notice_sent = false;
 
         // The runtime cannot be asked to remove an instance without an ID.

@@ -134,6 +134,11 @@ impl PodStateMachine {
             managed.update_readiness();
         }
 
+        // The previous agent process, or the shutdown of the host, may have caused these exits.
+        for managed in &mut self.containers {
+            managed.was_interrupted = managed.exited().is_some();
+        }
+
         // A finished pod whose containers still run must be stopped normally, with its grace
         // period.
         if self.containers.iter().any(|managed| managed.is_running()) {

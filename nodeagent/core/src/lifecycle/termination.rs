@@ -50,6 +50,11 @@ impl PodStateMachine {
 
         if self.state == PodWorkerState::Syncing {
             self.check_deadline(now);
+            if self.has_lost_sandbox() {
+                for managed in &mut self.containers {
+                    managed.was_interrupted = true;
+                }
+            }
             if let Some(trigger) = self.find_restart_all_trigger() {
                 self.attribute_restart_all(trigger);
                 self.restarting_all = true;
@@ -323,6 +328,8 @@ impl PodStateMachine {
         let Some(id) = managed.id().cloned() else {
             return;
         };
+
+        managed.was_interrupted = true;
 
         // The first call starts the preStop hook, if there is time for it.
         if managed.stop_phase == StopPhase::NotStopping {
