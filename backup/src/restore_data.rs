@@ -2,7 +2,7 @@
 //! namespace.
 
 use anyhow::{Context as _, Result, ensure};
-use api_typed::app::{App, Phase};
+use api_typed::app::{App, ObjectId, is_worker_entry};
 use api_typed::backup::is_excluded;
 use api_typed::object::Object as _;
 use api_typed::storage::bound_volume_name;
@@ -86,8 +86,9 @@ fn require_no_migration(app: &App) -> Result<()> {
         return Ok(());
     };
     for run in status.jobs.iter().filter(|run| run.is_unfinished()) {
+        let entry = app.spec.entry(&ObjectId::new("batch", "Job", &run.name));
         ensure!(
-            !run.will_end(status.phase == Some(Phase::Progressing)),
+            entry.is_some_and(is_worker_entry),
             "the Job {} of app/{} is running; wait until it has ended, or stop it",
             run.name,
             app.name()

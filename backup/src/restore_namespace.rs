@@ -7,10 +7,12 @@
 //! 4. The pods of the replaced files stop, all their claims are switched, and the claims are
 //!    unlocked.
 //! 5. The images are pushed, and the other objects are created.
-//! 6. The lock is removed. A command that replaces data first waits for the pods.
+//! 6. The lock is removed. A command that replaces data first runs the tasks of the Apps, and waits
+//!    for the pods.
 
 mod claims;
 mod objects;
+mod tasks;
 
 use admin_types::restore::RestoreLock;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -523,9 +525,16 @@ impl<'a> LockedRestore<'a> {
             self.lock.all_objects = false;
             namespace_lock::set(cluster, name, Some(&self.lock))?;
             let claims: Vec<&str> = self.plans.iter().map(|plan| plan.stored.name()).collect();
-            if let Err(error) =
-                switch::wait_until_ready(cluster, name, &claims, selection.copied_app.as_deref())
-            {
+
+            // A service may become ready only after a migration. A copy runs its tasks anyway.
+            let copied_app = selection.copied_app.as_deref();
+            let migrated = match copied_app {
+                Some(_) => Ok(()),
+                None => tasks::run_tasks(cluster, name, &claims),
+            };
+            let ready = migrated
+                .and_then(|()| switch::wait_until_ready(cluster, name, &claims, copied_app));
+            if let Err(error) = ready {
                 self.report
                     .set(Subject::pods(name), Outcome::Failed, format!("{error:#}"));
             }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use admin_types::restore::RestoreLock;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::json::fields::{items, text};
-use api_typed::app::{App, Phase, has_completed};
+use api_typed::app::{App, Phase, has_exited};
 use api_typed::backup::{DATA_REPLACED, RESTORE_NUMBERS, with_restore_number};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
@@ -262,7 +262,7 @@ fn job_obstacle(cluster: &Cluster, namespace: &str, name: &str) -> Result<Option
 /// counts the pods, because the status of the workload may date from before the pods were stopped.
 fn unready_workload(cluster: &Cluster, namespace: &str, claims: &[&str]) -> Result<Option<String>> {
     let mut pods = cluster.list::<Pod>(Some(namespace))?;
-    pods.retain(|pod| (is_ready(pod) && !pod.is_terminating()) || has_completed(pod));
+    pods.retain(|pod| (is_ready(pod) && !pod.is_terminating()) || has_exited(pod));
 
     for resource in [
         RestMapping::of::<StatefulSet>(),

@@ -1,21 +1,23 @@
 //! App of `orlop.dev`: all objects of one revision of an application (docs/adr/055-apps.md).
 
+mod exits;
 pub mod follow;
 mod lifecycle;
 mod locations;
 mod objects;
-mod one_shots;
 mod provenance;
 mod running;
 mod settings;
 pub mod snapshots;
 mod start_order;
 mod summary;
+mod tasks;
 mod template;
 #[cfg(test)]
 mod tests;
 mod urls;
 mod view;
+mod worker_jobs;
 
 use std::collections::BTreeMap;
 
@@ -26,24 +28,24 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::lifecycle::{
-    RESTARTED_AT, STOPPED, is_stopped, restart, runs_of, skip_after_rollback, stop,
-};
+pub use self::exits::{BY_EXIT, MAY_COMPLETE, has_exited, is_stopped_by_exit};
+pub use self::lifecycle::{RESTARTED_AT, RUN, STOPPED, is_stopped, restart, stop};
 pub use self::locations::{Location, overlap, stops_first, written_locations, written_mounts};
 pub use self::objects::{
     ObjectId, WorkloadKind, desired_object, digest, entry_digest, is_headless, job_name,
     keep_live_fields, owning_app, template_owner,
 };
-pub use self::one_shots::{JobInputs, as_job, has_completed};
 pub use self::provenance::{CHANGED_BY, Commit, PROVENANCE, Provenance};
 pub use self::running::{KeptService, LostRevision, refers_to};
 pub use self::settings::SETTINGS_CAUSE;
 pub use self::start_order::{Dependency, SpecError, StartCondition, Workload, format_dependencies};
+pub use self::tasks::{runs_of, skip_after_rollback};
 pub use self::template::{
     pod_configuration, pod_inputs, pod_template, pod_template_mut, template_pointer,
 };
 pub use self::urls::{Url, urls};
 pub use self::view::{AppObjects, PodOwner, decode_entry};
+pub use self::worker_jobs::{is_worker_entry, is_worker_job};
 use crate::custom_resource::impl_custom_resources;
 use crate::pod_failure::FailedPod;
 
@@ -56,11 +58,6 @@ pub const NETWORK_LABEL_PREFIX: &str = "network.app.orlop.dev/";
 /// Annotation of a workload: the workloads that it is applied after, such as `db=healthy,migrate=completed`. A name is
 /// the value of [`SERVICE_LABEL`], or else the name of the workload.
 pub const DEPENDS_ON: &str = "app.orlop.dev/depends-on";
-/// Annotation of a Job. With the value `started`, a revision succeeds while the Job still runs.
-pub const WAIT_FOR: &str = "app.orlop.dev/wait-for";
-/// Annotation of the pods of a Deployment that may be a server or a one-shot service. If one exits with status 0, it is
-/// not replaced, and the App treats the Deployment as a Job from then on.
-pub const MAY_COMPLETE: &str = "app.orlop.dev/may-complete";
 /// Annotation of a workload: the seconds that its author allows for the start of a pod.
 pub const START_PERIOD: &str = "app.orlop.dev/start-period";
 /// Kinds whose requests the gateway counts.
@@ -234,6 +231,9 @@ pub struct Revision {
     /// Names of the Builds that have run for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub builds: Vec<String>,
+    /// Services that have exited in this revision.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exited: Vec<String>,
     /// When the rollout began.
     pub started_at: Option<Time>,
     /// When all workloads were ready, and the observation began.
@@ -281,6 +281,9 @@ pub struct WorkloadStatus {
     pub state: WorkloadState,
     /// Details for people, such as `1 of 2 updated pods are ready`.
     pub message: String,
+    /// Whether at least one replica has exited by itself, with status 0.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_exited_pods: bool,
     /// When the rollout reached the workload. Its progress deadline counts from here.
     pub started_at: Option<Time>,
     /// If the revision does not change the workload: the restarts of its containers when the rollout began.
@@ -311,14 +314,6 @@ pub struct JobRuns {
     pub state: RunState,
     /// [`entry_digest`] of the last run that has completed.
     pub completed_digest: Option<String>,
-    /// What the latest run has worked on.
-    pub inputs: Option<JobInputs>,
-    /// Whether a run has ever completed. So it is no server, also if revisions do not wait for its end.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_one_shot: bool,
-    /// Whether a run was stopped by `stopJobs` since one has last completed.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub was_stopped: bool,
 }
 
 /// State of the run of a Job.
@@ -345,7 +340,7 @@ pub enum WorkloadState {
     Progressing,
     /// All pods are updated and ready.
     Ready,
-    /// The Job has completed, or does not run in this revision.
+    /// The Job has completed or does not run in this revision, or the service has exited.
     Completed,
     /// Has failed the revision.
     Failed,

@@ -262,8 +262,8 @@ fn warnings_for_app(stored: &App, mut spec: AppSpec, present: Option<&App>) -> V
         };
         warnings.push(format!(
             "app/{name} has changed since the backup: its data goes back, but its release does \
-             not. For the release of the backup, {advice} afterwards. Any other revision runs the \
-             one-shot services again on the restored data"
+             not, and its tasks run on the restored data. For the release of the backup, {advice}, \
+             and restore the data after that"
         ));
     }
     warnings

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{App, AppSpec, CHANGED_BY, Phase, lifecycle};
+use super::{App, AppSpec, CHANGED_BY, Phase, tasks};
 use crate::object::Object as _;
 
 /// Label that admission gives to an App while it follows a tag.
@@ -150,11 +150,12 @@ impl App {
 
         for entry in &mut spec.objects {
             if replace_image(entry, &earlier, image) {
-                lifecycle::unskip(entry);
+                tasks::unskip(entry);
             } else {
-                lifecycle::skip_after_rollback(self, entry);
+                tasks::skip_after_rollback(self, entry);
             }
         }
+        spec.repeat_tasks(self, &|_| true);
         Some(spec)
     }
 }

@@ -1,18 +1,20 @@
-//! Stops and restarts of the workloads of an App. They are annotations of its entries, so each is a revision.
+//! Stops and restarts of the workloads of an App.
+//!
+//! They are annotations of its entries, so each stop or restart is a revision.
 
 use api::component::idle::SCALED_TO_ZERO;
 use api::json::fields::object_in;
 use serde_json::{Map, Value, json};
 
 use super::objects::{ObjectId, WorkloadKind};
-use super::{APPLIED_REPLICAS, App, AppSpec, JobRuns, WAIT_FOR, as_job, entry_digest};
+use super::{APPLIED_REPLICAS, AppSpec};
 
 /// Annotation of a workload that has no pods, or of a Job that does not run. The value is the cause.
 pub const STOPPED: &str = "app.orlop.dev/stopped";
 /// Annotation of a pod template: the time of the last restart of its workload.
 pub const RESTARTED_AT: &str = "app.orlop.dev/restarted-at";
-/// Value of [`STOPPED`] for a Job that a rollback has not run.
-const BY_ROLLBACK: &str = "rollback";
+/// Annotation of the pod template of a Job: the generation of the App that last repeated the Job.
+pub const RUN: &str = "app.orlop.dev/run";
 
 /// Returns whether an entry or an object is a stopped workload.
 pub fn is_stopped(workload: &Value) -> bool {
@@ -24,55 +26,11 @@ pub fn stop(entry: &mut Value, cause: &str) {
     annotate(entry, STOPPED, &cause.into());
 }
 
-/// Starts the workload of an entry with another template. So a Job runs again, and the strategy `Recreate` waits for
-/// pods that are still stopping.
+/// Starts the workload of an entry with another template. So a Job runs again, and the strategy
+/// `Recreate` waits for pods that are still stopping.
 pub fn restart(entry: &mut Value, now: &str) {
-    set_annotations(entry, &Value::Null, &now.into());
-}
-
-/// Stops a Job that a rollback has not run, and returns whether the entry is one. Otherwise a revision that only keeps
-/// the entry would run the migration of an earlier release.
-pub fn skip_after_rollback(app: &App, entry: &mut Value) -> bool {
-    let is_rolled_back = app.status.as_ref().is_some_and(|status| {
-        status
-            .revisions
-            .last()
-            .is_some_and(|last| last.number != status.target_revision)
-    });
-    let annotations = &entry["metadata"]["annotations"];
-    let runs = runs_of(app, entry);
-    let is_awaited = ObjectId::of(entry).is_job() && annotations[WAIT_FOR] != "started";
-    let will_end = runs.map_or(is_awaited, |runs| runs.will_end(is_awaited));
-    let completed = runs.and_then(|runs| runs.completed_digest.as_ref());
-    let digest = entry_digest(as_job(entry).as_ref().unwrap_or(entry));
-
-    let is_skipped = annotations[STOPPED] == BY_ROLLBACK
-        || ((is_rolled_back || app.spec.rollback_to.is_some())
-            && will_end
-            && completed != Some(&digest));
-    if is_skipped {
-        stop(entry, BY_ROLLBACK);
-    }
-    is_skipped
-}
-
-/// Returns the record of the runs of an entry that is a Job, or is treated as one.
-pub fn runs_of<'a>(app: &'a App, entry: &Value) -> Option<&'a JobRuns> {
-    let id = ObjectId::of(entry);
-    let runs = app
-        .status
-        .as_ref()?
-        .jobs
-        .iter()
-        .find(|runs| runs.name == id.name)?;
-    (id.is_job() || runs.is_one_shot && as_job(entry).is_some()).then_some(runs)
-}
-
-/// Undoes [`skip_after_rollback`] for an entry that has changed since.
-pub(super) fn unskip(entry: &mut Value) {
-    if entry["metadata"]["annotations"][STOPPED] == BY_ROLLBACK {
-        annotate(entry, STOPPED, &Value::Null);
-    }
+    annotate(entry, STOPPED, &Value::Null);
+    annotate_template(entry, RESTARTED_AT, &now.into());
 }
 
 /// Changes the object for a stopped entry so that it has no pods.
@@ -107,19 +65,22 @@ pub(super) fn suspend(object: &mut Map<String, Value>) {
     spec.insert("schedule".into(), "0 0 31 2 *".into());
 }
 
-fn set_annotations(entry: &mut Value, stopped: &Value, restarted_at: &Value) {
-    annotate(entry, STOPPED, stopped);
+/// Like [`annotate`], for the pod template of a workload. A CronJob stays as it is.
+pub(super) fn annotate_template(entry: &mut Value, name: &str, value: &Value) {
     if let Some(template) = entry.pointer_mut("/spec/template") {
-        annotate(template, RESTARTED_AT, restarted_at);
+        annotate(template, name, value);
     }
 }
 
 /// Sets an annotation, or removes it if the value is null.
-fn annotate(object: &mut Value, name: &str, value: &Value) {
-    let differs = object["metadata"]["annotations"][name] != *value;
-    let Some(object) = object.as_object_mut().filter(|_| differs) else {
+pub(super) fn annotate(object: &mut Value, name: &str, value: &Value) {
+    if object["metadata"]["annotations"][name] == *value {
+        return;
+    }
+    let Some(object) = object.as_object_mut() else {
         return;
     };
+
     let metadata = object_in(object, "metadata");
     let annotations = object_in(metadata, "annotations");
 
@@ -143,20 +104,22 @@ impl AppSpec {
         stopped.find(|id| !id.is_job() && !id.is_cron_job())
     }
 
-    /// Copies the stops and restarts of the revision that runs, so that they are no change.
+    /// Copies the stops, restarts and runs of the revision that runs, so that they are no change.
     pub fn keep_stops_and_restarts(&mut self, running: &AppSpec) {
         for entry in &mut self.objects {
             let id = ObjectId::of(entry);
-            let Some(current) = running.entry(&id).filter(|_| id.has_pods()) else {
+            if !id.has_pods() {
+                continue;
+            }
+            let Some(current) = running.entry(&id) else {
                 continue;
             };
-            let restarted_at =
-                &current["spec"]["template"]["metadata"]["annotations"][RESTARTED_AT];
-            set_annotations(
-                entry,
-                &current["metadata"]["annotations"][STOPPED],
-                restarted_at,
-            );
+
+            annotate(entry, STOPPED, &current["metadata"]["annotations"][STOPPED]);
+            let annotations = &current["spec"]["template"]["metadata"]["annotations"];
+            for name in [RESTARTED_AT, RUN] {
+                annotate_template(entry, name, &annotations[name]);
+            }
         }
     }
 }
@@ -164,7 +127,7 @@ impl AppSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::app::{desired_object, keep_live_fields};
+    use crate::app::{App, desired_object, keep_live_fields};
 
     fn entry(kind: &str) -> Value {
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {}});

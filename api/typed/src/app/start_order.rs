@@ -7,9 +7,7 @@ use api::json::fields::{items, text};
 use serde_json::Value;
 
 use super::objects::{ObjectId, WorkloadKind};
-use super::{
-    AppObjects, AppSpec, DATA_FROM, DEPENDS_ON, PodOwner, SERVICE_LABEL, WAIT_FOR, as_job,
-};
+use super::{AppObjects, AppSpec, DATA_FROM, DEPENDS_ON, PodOwner, SERVICE_LABEL};
 
 /// Maximum length of the name of a Job. With its suffix, it must be a label value.
 const MAX_JOB_NAME: usize = 56;
@@ -104,12 +102,6 @@ impl<'a> Deref for Workload<'a> {
 }
 
 impl Workload<'_> {
-    /// Returns whether it is a Job that a revision does not wait for, once it has started.
-    pub fn may_run_forever(&self) -> bool {
-        self.kind == WorkloadKind::Job
-            && self.entry["metadata"]["annotations"][WAIT_FOR] == "started"
-    }
-
     /// Returns whether it keeps data for other workloads: it writes files, keeps running, and has no route.
     pub fn is_database(&self) -> bool {
         !self.locations.is_empty() && !self.has_route && self.kind != WorkloadKind::Job
@@ -147,7 +139,7 @@ impl AppSpec {
             if id.is("orlop.dev", "App") || id.is("apps", "ControllerRevision") {
                 return Err(SpecError::UnsupportedKind(id));
             }
-            if id.name.len() > MAX_JOB_NAME && (id.is_job() || as_job(entry).is_some()) {
+            if id.name.len() > MAX_JOB_NAME && id.is_job() {
                 return Err(SpecError::JobNameTooLong(id));
             }
             if id.is("", "Secret") {
@@ -311,6 +303,15 @@ pub fn format_dependencies<'a>(
         .map(|(name, condition)| format!("{name}={condition}"))
         .collect();
     items.join(",")
+}
+
+/// Returns the names in the annotation [`DEPENDS_ON`] of a valid entry.
+pub(super) fn dependency_names(entry: &Value) -> impl Iterator<Item = &str> {
+    let annotation = text(&entry["metadata"]["annotations"][DEPENDS_ON]);
+    annotation
+        .split_terminator(',')
+        .filter_map(|item| parse_dependency(item.trim()))
+        .map(|(name, _condition)| name)
 }
 
 fn parse_dependency(item: &str) -> Option<(&str, StartCondition)> {

@@ -24,7 +24,7 @@ pub enum Operation {
     Restart,
     /// Removes the pods.
     Stop,
-    /// Starts what is stopped, and runs Jobs again that have ended.
+    /// Starts what is stopped or has exited, and runs Jobs again that have ended.
     Start,
 }
 
@@ -138,8 +138,8 @@ pub fn operate(
             continue;
         };
         let is_named = named.contains(workload.service);
-        let runs_again =
-            (is_named || named.is_empty()) && runs_of(app, entry).is_some_and(has_ended);
+        let is_over = app.has_exited_pods(&id) || runs_of(app, entry).is_some_and(has_ended);
+        let runs_again = (is_named || named.is_empty()) && is_over;
         if (!is_named && skip_after_rollback(app, entry)) || !affected.contains(workload.service) {
             continue;
         }

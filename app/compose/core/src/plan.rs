@@ -3,17 +3,16 @@
 mod data;
 mod fields;
 mod summary;
+mod tasks;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::app::{
-    App, AppSpec, JobInputs, JobRuns, ObjectId, Phase, SERVICE_LABEL, Workload, WorkloadKind,
-    entry_digest, is_stopped, overlap, stops_first,
+    App, AppSpec, JobRuns, ObjectId, Phase, SERVICE_LABEL, Workload, WorkloadKind, is_stopped,
+    overlap, stops_first,
 };
-use api_typed::backup::data_identity;
 use api_typed::object::Object as _;
 use command_plan::{Action, Impact, Object, Plan, Step};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -39,6 +38,8 @@ struct Comparison<'a> {
     namespace: &'a str,
     current: &'a Current,
     runs: &'a [JobRuns],
+    /// Services that have exited, and so cannot be interrupted.
+    exited: Vec<&'a str>,
     /// Services that a revision has changed which is still being rolled out or observed.
     unconfirmed: Vec<&'a str>,
     running: &'a AppSpec,
@@ -75,8 +76,8 @@ pub fn plan(
 
     // Objects of earlier revisions can depend on others that are gone.
     let runs = status.map_or(&[][..], |status| &status.jobs);
-    let next = AppSpec::with_one_shots(Cow::Borrowed(spec), runs);
-    let running = AppSpec::with_one_shots(Cow::Borrowed(&current.applied), runs);
+    let next = spec;
+    let running = &current.applied;
     let old = running.unordered_workloads();
     let new = next
         .workloads()
@@ -101,9 +102,10 @@ pub fn plan(
         namespace,
         current,
         runs,
+        exited: tasks::exited_services(status),
         unconfirmed,
-        running: &running,
-        next: &next,
+        running,
+        next,
         old,
         new,
         pending,
@@ -187,6 +189,16 @@ impl Comparison<'_> {
                 )),
                 (_, None) => Some(Step::new(Action::Create, object, format!("create {id}"))),
                 (_, Some(earlier)) if earlier == entry => None,
+                (Some(workload), Some(earlier))
+                    if self.exited.contains(&workload.service)
+                        && tasks::is_only_restarted(earlier, entry) =>
+                {
+                    Some(Step::new(
+                        Action::Update,
+                        object,
+                        format!("start {id}, which has exited"),
+                    ))
+                }
                 (_, Some(earlier)) => Some(self.changed(Action::Update, &id, earlier, entry)),
             };
             plan.steps.extend(step);
@@ -253,70 +265,6 @@ impl Comparison<'_> {
         }
     }
 
-    /// Returns the step for a Job if it runs.
-    fn job_step(&self, job: &Workload, earlier: Option<&Value>) -> Option<Step> {
-        // A claim that is created gets a uid that no run has seen.
-        let claim_uid = |name: &str| {
-            let uid = self.claim(name).map(|claim| data_identity(&claim.metadata));
-            uid.or_else(|| self.is_missing(name).then(|| "new".to_owned()))
-        };
-        let inputs = JobInputs::of(job, &self.new, &claim_uid);
-        let run = self.runs.iter().find(|run| run.name == job.id.name);
-        if self.next.rollback_to.is_some()
-            || is_stopped(job.entry)
-            || run.is_some_and(|run| !run.runs_again(job.entry, &inputs))
-        {
-            return None;
-        }
-
-        let id = &job.id;
-        let message = match (earlier, run) {
-            (Some(earlier), _) if entry_digest(earlier) != entry_digest(job.entry) => {
-                return Some(self.changed(Action::Run, id, earlier, job.entry));
-            }
-            (_, Some(run)) if run.has_new_inputs(&inputs) => {
-                format!("run {id} again, because what it works on is new")
-            }
-            _ => format!("run {id}"),
-        };
-        Some(Step::new(Action::Run, self.object(id), message))
-    }
-
-    /// Adds what happens to the runs that have not ended.
-    fn add_running_jobs(&self, plan: &mut Plan) {
-        for run in self.runs.iter().filter(|run| run.is_unfinished()) {
-            let id = ObjectId::new("batch", "Job", &run.name);
-            let next = self.next.entry(&id);
-            let old = self.old.iter().find(|old| old.id == id);
-            let is_server = !run.will_end(!old.is_some_and(Workload::may_run_forever));
-            let may_stop = self.next.rollback_to.is_none() || self.next.stop_jobs && !is_server;
-            let object = self.object(&id);
-            let runs_again = plan
-                .steps
-                .iter()
-                .any(|step| step.object == object && step.action == Action::Run);
-            let is_replaced = next.is_none_or(|next| may_stop && entry_digest(next) != run.digest)
-                || self.next.stop_jobs && runs_again;
-
-            if !is_server && !self.next.stop_jobs {
-                plan.warnings.push(format!(
-                    "{id} has not ended; what it works on changes only after that"
-                ));
-            } else if is_replaced {
-                plan.interruptions
-                    .push(Impact::new(&object, "it is stopped before it has ended"));
-            }
-
-            if is_replaced && plan.steps.iter().all(|step| step.object != object) {
-                plan.steps.push(Step::new(
-                    Action::Delete,
-                    object,
-                    format!("delete {id} of an earlier revision"),
-                ));
-            }
-        }
-    }
-
     /// Returns why a workload that runs will not answer for a while, and how to avoid that.
     fn interruption(&self, old: &Workload) -> Option<String> {
         let replicas = |workload: &Workload| {
@@ -329,7 +277,7 @@ impl Comparison<'_> {
         let Some(new) = self.new.iter().find(|new| new.id == old.id) else {
             return Some("it is deleted".to_owned());
         };
-        if replicas(old) == 0 {
+        if replicas(old) == 0 || self.exited.contains(&old.service) {
             return None;
         }
         if replicas(new) == 0 {

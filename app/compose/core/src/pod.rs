@@ -37,10 +37,8 @@ pub(crate) fn template(
         .map(|it| it.stop_grace_period.map_or(GRACE_PERIOD, seconds))
         .max();
     let restart_policy = match workload.kind {
-        Kind::Job {
-            retries: Some(_), ..
-        } => Some("Never"),
-        Kind::Job { retries: None, .. } => Some("OnFailure"),
+        Kind::Job { retries: Some(_) } => Some("Never"),
+        Kind::Job { retries: None } => Some("OnFailure"),
         Kind::Deployment | Kind::DaemonSet => None,
     };
     let spec = json!({

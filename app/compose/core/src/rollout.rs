@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use api_typed::app::{
-    DEPENDS_ON, MAY_COMPLETE, RolloutPolicy, START_PERIOD, StartCondition, WAIT_FOR,
-    format_dependencies,
+    DEPENDS_ON, MAY_COMPLETE, RolloutPolicy, START_PERIOD, StartCondition, format_dependencies,
 };
 use compose_model::{Condition, UpdateConfig};
 use oci::Digest;
@@ -63,15 +62,18 @@ pub(crate) fn add<'a>(
         check_health_conditions(cx, workloads, workload);
 
         let plain = without_hints(&template.to_json());
-        let is_deployed = is_same(&template.previous(cx)["spec"]["template"], &plain);
-        // That alone is no reason to replace the pods of a server.
-        if workload.may_complete && !cx.options.plain && !is_deployed {
+        let deployed = &template.previous(cx)["spec"]["template"];
+        let mut is_deployed = is_same(deployed, &plain);
+        // The annotation would replace pods whose anonymous volumes have no claim yet.
+        let must_stay = is_deployed && !template.anonymous.is_empty();
+        if workload.may_complete && !cx.options.plain && !must_stay {
             template
                 .annotations
                 .insert(MAY_COMPLETE.to_owned(), "true".to_owned());
             for container in &mut template.containers {
                 container["restartPolicy"] = json!("OnFailure");
             }
+            is_deployed = is_same(deployed, &without_hints(&template.to_json()));
         }
         anonymous::keep(cx, workload, &mut template, is_deployed);
         // A new host name would replace pods whose anonymous volumes have no claim yet.
@@ -243,10 +245,7 @@ fn add_workload<'a>(
     let selector = workload.selector(cx);
     let replicas = workload.main.service.replicas();
     let (kind, mut spec) = match workload.kind {
-        Kind::Job { awaited, retries } => {
-            if !awaited {
-                annotations.insert(WAIT_FOR.to_owned(), "started".to_owned());
-            }
+        Kind::Job { retries } => {
             // An evicted pod is no failure of the program. Only pods that are not restarted in place can have the rule.
             let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
             let spec = json!({

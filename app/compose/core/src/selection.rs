@@ -4,9 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::app::{
-    self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, WAIT_FOR, skip_after_rollback,
-};
+use api_typed::app::{self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, skip_after_rollback};
 use compose_model::{Project, Service};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -123,8 +121,11 @@ impl Selected {
         }
     }
 
-    /// Returns the next revision: the selected services as in `translated`, and the others as they run. Selected ones
-    /// that are stopped start, and those that are `recreated` get new pods. `now` is the time as text.
+    /// Returns the next revision: the selected services as in `translated`, and the others as they
+    /// run. `now` is the time as text.
+    ///
+    /// Selected services start if they are stopped or have exited, and `recreated` services get new
+    /// pods. Selected tasks run if anything changes.
     pub fn revision(
         &self,
         app: Option<&App>,
@@ -139,27 +140,34 @@ impl Selected {
             self.merge(running, translated)
         };
         spec.keep_stops_and_restarts(running);
+        let is_changed = spec.objects.len() != running.objects.len()
+            || spec
+                .objects
+                .iter()
+                .any(|entry| running.entry(&ObjectId::of(entry)) != Some(entry));
 
-        for entry in spec
-            .objects
-            .iter_mut()
-            .filter(|entry| ObjectId::of(entry).has_pods())
-        {
-            // The number of pods of a Job changes only with a new run.
-            let is_scaled = entry["metadata"]["annotations"][WAIT_FOR] == "started"
-                && running.entry(&ObjectId::of(entry)).is_some_and(|current| {
-                    current["spec"]["parallelism"] != entry["spec"]["parallelism"]
-                });
+        for entry in &mut spec.objects {
+            let id = ObjectId::of(entry);
+            if !id.has_pods() {
+                continue;
+            }
+
             if self.has_entry(entry) {
-                if app::is_stopped(entry)
-                    || is_scaled
-                    || recreated.is_some_and(|it| it.has_entry(entry))
-                {
+                let has_exited = app.is_some_and(|app| app.has_exited_pods(&id));
+                let is_recreated = recreated.is_some_and(|services| services.has_entry(entry));
+                if app::is_stopped(entry) || has_exited || is_recreated {
                     app::restart(entry, now);
                 }
             } else if let Some(app) = app {
                 skip_after_rollback(app, entry);
             }
+        }
+
+        // An undo changed the App without running its tasks, so the next deployment runs them.
+        if let Some(app) = app
+            && (is_changed || app.spec.rollback_to.is_some())
+        {
+            spec.repeat_tasks(app, &|entry| self.has_entry(entry));
         }
         spec
     }

@@ -46,7 +46,7 @@ pub(crate) fn add<'a>(
             .members
             .iter()
             .any(|member| !member.ports.declared.is_empty());
-        let ends = matches!(workload.kind, Kind::Job { awaited: true, .. });
+        let ends = matches!(workload.kind, Kind::Job { .. });
         if workload.network_mode() != "none" && (serves || !ends) {
             add_cluster_ip(cx, workload, &mut owners);
         }

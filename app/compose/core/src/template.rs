@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::annotations::{CONTAINER_OPTIONS, OWN_NAMES};
-use api_typed::app::{RESTARTED_AT, SERVICE_LABEL, template_owner};
+use api_typed::app::{RESTARTED_AT, RUN, SERVICE_LABEL, template_owner};
 use api_typed::awaited_ports::AWAITED_PORTS;
 use api_typed::container_options::PodOptions;
 use serde_json::{Value, json};
@@ -46,6 +46,7 @@ pub(crate) fn without_hints(template: &Value) -> Value {
     template["metadata"]["annotations"][AWAITED_PORTS] = Value::Null;
     template["metadata"]["annotations"][OWN_NAMES] = Value::Null;
     template["metadata"]["annotations"][RESTARTED_AT] = Value::Null;
+    template["metadata"]["annotations"][RUN] = Value::Null;
     template["spec"]["affinity"]["podAffinity"][PREFERRED] = Value::Null;
     prune(&mut template);
     template

@@ -365,6 +365,9 @@ impl Variables {
             }
         }
         restart_dependents(&mut spec, &unchanged, now)?;
+        if spec.objects != unchanged.objects {
+            spec.repeat_tasks(app, &|_| true);
+        }
 
         let objects = json!(spec.objects).to_string();
         spec.secrets.retain(|name| objects.contains(name.as_str()));

@@ -19,7 +19,7 @@ pub(crate) struct Workload<'m, 'a> {
     /// Name of the objects.
     pub name: String,
     pub kind: Kind,
-    /// Whether it is a Deployment that may turn out to be a one-shot service. Only its exit can tell.
+    /// Whether it is a service that stays exited after its program has ended with status 0.
     pub may_complete: bool,
     pub main: &'m Member<'a>,
     /// `main`, and then the services that use its network.
@@ -32,10 +32,8 @@ pub(crate) struct Workload<'m, 'a> {
 pub(crate) enum Kind {
     Deployment,
     DaemonSet,
-    /// With a schedule, it is the template of a CronJob.
+    /// A declared task. With a schedule, it is the template of a CronJob.
     Job {
-        /// Whether the rollout waits for its end. Otherwise it may run forever.
-        awaited: bool,
         /// Maximum number of restarts after a failure. `None` is no limit.
         retries: Option<i32>,
     },
@@ -86,8 +84,10 @@ pub(crate) fn plan<'m, 'a>(
             .into_iter()
             .chain(others.map(|(_, member)| member))
             .collect();
-        let kind = kind(cx, main, members.len() > 1);
-        let may_complete = kind == Kind::Deployment && members.len() == 1 && may_complete(cx, main);
+        let restart = restart(cx, main.service);
+        let kind = kind(cx, main, restart, members.len() > 1);
+        let may_complete =
+            !matches!(kind, Kind::Job { .. }) && members.len() == 1 && restart != Restart::Always;
         let workload = Workload {
             name: object_name(name),
             kind,
@@ -115,10 +115,10 @@ pub(crate) fn joined_service(service: &Service) -> Option<&str> {
 /// Returns the main service of the pod that a service runs in.
 fn owner<'a>(cx: &mut Context<'a>, service: &'a Service) -> &'a str {
     let services = &cx.project.services;
-    let chain = std::iter::successors(Some(service), |it| services.get(joined_service(it)?));
+    let chain = std::iter::successors(Some(service), |link| services.get(joined_service(link)?));
     let main = chain
         .take(services.len())
-        .find(|it| joined_service(it).is_none());
+        .find(|link| joined_service(link).is_none());
     if main.is_none() {
         let message = "names no active service with a network; name another one";
         cx.refuse(&Key::of(service).at("network_mode"), message);
@@ -160,7 +160,7 @@ fn check_schedule(cx: &mut Context<'_>, member: &Member<'_>) {
     let is_global = service
         .deploy
         .as_ref()
-        .is_some_and(|it| it.mode.as_deref() == Some("global"));
+        .is_some_and(|deploy| deploy.mode.as_deref() == Some("global"));
     let obstacles = [
         (
             !service.ports.is_empty() || !service.expose.is_empty(),
@@ -201,36 +201,11 @@ fn is_awaited(cx: &Context<'_>, service: &Service) -> bool {
         .services
         .values()
         .filter_map(|other| other.depends_on.get(&service.name));
-    dependencies.any(|it| it.condition == Condition::CompletedSuccessfully)
+    dependencies.any(|dependency| dependency.condition == Condition::CompletedSuccessfully)
 }
 
-/// Returns whether a service has a port, a host or a healthcheck.
-fn is_server(member: &Member<'_>) -> bool {
-    let service = member.service;
-    let has_healthcheck = service
-        .healthcheck
-        .as_ref()
-        .is_some_and(|it| !it.disable && it.test != ["NONE"]);
-    has_healthcheck
-        || !service.ports.is_empty()
-        || !service.expose.is_empty()
-        || !member.hosts.is_empty()
-}
-
-/// Returns whether Docker would not restart a service after a success, and nothing shows that it is a server. With a
-/// plain `depends_on`, a database and a migration look alike.
-fn may_complete(cx: &mut Context<'_>, member: &Member<'_>) -> bool {
-    let service = member.service;
-    let runs_own_server = !member.ports.exposed.is_empty()
-        && service.command.is_none()
-        && service.entrypoint.is_none();
-    !is_server(member)
-        && !runs_own_server
-        && service.replicas() == 1
-        && restart(cx, service) != Restart::Always
-}
-
-fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
+/// Returns the kind of a workload. Only a declaration makes it a Job.
+fn kind(cx: &mut Context<'_>, member: &Member<'_>, restart: Restart, is_shared: bool) -> Kind {
     let service = member.service;
     let key = Key::of(member.service);
     let mode = service
@@ -247,64 +222,81 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, is_shared: bool) -> Kind {
             "must be replicated, global, replicated-job or global-job",
         ),
     }
-    let restart = restart(cx, service);
-    let awaited = mode.ends_with("-job") || is_awaited(cx, service);
-    let has_dependents = has_dependents(cx, service);
-    let kind = match restart {
-        _ if service.replicas() == 0 => Kind::Deployment,
-        Restart::Always if member.schedule.is_some() => {
-            cx.warn(
-                &key.at("restart"),
-                "is ignored with a schedule; to repeat failed runs, write on-failure",
-            );
-            Kind::Job {
-                awaited: true,
-                retries: Some(0),
-            }
+
+    let is_task = member.schedule.is_some() || mode.ends_with("-job") || is_awaited(cx, service);
+    let kind = if service.replicas() == 0 {
+        Kind::Deployment
+    } else if is_task {
+        Kind::Job {
+            retries: task_retries(cx, member, restart),
         }
-        Restart::OnFailure(retries) if member.schedule.is_some() => Kind::Job {
-            awaited: true,
-            retries: retries.or(Some(SCHEDULED_RETRIES)),
-        },
-        Restart::Always if awaited => {
-            cx.warn(
-                &key.at("restart"),
-                "the service must complete, so it is restarted only after a failure",
-            );
-            Kind::Job {
-                awaited,
-                retries: None,
-            }
-        }
-        Restart::OnFailure(retries) if awaited => Kind::Job { awaited, retries },
-        _ if mode == "global" => Kind::DaemonSet,
-        Restart::OnFailure(retries) if !(is_server(member) || has_dependents) => {
-            Kind::Job { awaited, retries }
-        }
-        _ => Kind::Deployment,
+    } else if mode == "global" {
+        Kind::DaemonSet
+    } else {
+        Kind::Deployment
     };
+
     let is_job = matches!(kind, Kind::Job { .. });
     if is_job && member.schedule.is_none() && (is_shared || !member.hosts.is_empty()) {
         cx.refuse(&key, "must complete, so it can neither have a host nor share its network; use another service for that");
     }
     if is_job && key.at("deploy").at("update_config").is_set() {
-        let message = "does not apply to a Job; for a server, set restart: always";
+        let message = "does not apply to a task";
         cx.warn(&key.at("deploy").at("update_config"), message);
     }
-    let restart_key = [key.at("deploy").at("restart_policy"), key.at("restart")]
-        .into_iter()
-        .find(Key::is_set);
-    if let (Restart::OnFailure(Some(_)), Some(key)) = (
-        restart,
-        restart_key.filter(|_| !is_job && service.replicas() > 0),
-    ) {
-        cx.warn(&key, "the service is restarted after each failure, because it has ports, a healthcheck or dependents, or is global");
+    if !is_job && service.replicas() > 0 {
+        check_restart(cx, service, restart, is_shared);
     }
-    if member.idle.is_some() && (has_dependents || kind != Kind::Deployment) {
+    if member.idle.is_some() && (has_dependents(cx, service) || kind != Kind::Deployment) {
         let message = "a service that is global, or that others depend on, cannot be scaled to zero; remove the key";
         cx.refuse(&key.at(EXTENSION).at("idle"), message);
     }
     kind
+}
+
+/// Returns how often a task is restarted after a failure. `None` is no limit.
+fn task_retries(cx: &mut Context<'_>, member: &Member<'_>, restart: Restart) -> Option<i32> {
+    let key = Key::of(member.service).at("restart");
+    let is_scheduled = member.schedule.is_some();
+    match restart {
+        Restart::OnFailure(None) if is_scheduled => Some(SCHEDULED_RETRIES),
+        Restart::OnFailure(retries) => retries,
+        Restart::Always if is_scheduled => {
+            cx.warn(
+                &key,
+                "is ignored with a schedule; to repeat failed runs, write on-failure",
+            );
+            Some(0)
+        }
+        Restart::Always => {
+            cx.warn(
+                &key,
+                "the service must complete, so it is restarted only after a failure",
+            );
+            None
+        }
+    }
+}
+
+/// Warns if a service that is no task declares a restart policy that is not obeyed.
+fn check_restart(cx: &mut Context<'_>, service: &Service, restart: Restart, is_shared: bool) {
+    let key = Key::of(service);
+    let keys = [key.at("deploy").at("restart_policy"), key.at("restart")];
+    let Some(key) = keys.into_iter().find(Key::is_set) else {
+        return;
+    };
+
+    let message = match restart {
+        Restart::OnFailure(_) if is_shared => {
+            "the container is always restarted, because other services share its pod"
+        }
+        Restart::OnFailure(Some(_)) => {
+            "the service is restarted after each failure; if it is a task that must not be, set \
+             deploy.mode: replicated-job"
+        }
+        Restart::OnFailure(None) | Restart::Always => return,
+    };
+    cx.warn(&key, message);
 }
 
 fn restart(cx: &mut Context<'_>, service: &Service) -> Restart {
@@ -402,7 +394,7 @@ fn waits_for(workloads: &Workloads<'_, '_>, from: &str, to: &str) -> bool {
         let dependencies = workloads
             .get(name)
             .into_iter()
-            .flat_map(|it| it.dependencies.keys().copied());
+            .flat_map(|workload| workload.dependencies.keys().copied());
         pending.extend(dependencies.filter(|name| seen.insert(*name)));
     }
     seen.contains(to)

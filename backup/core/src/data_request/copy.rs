@@ -168,7 +168,7 @@ pub(super) fn add_app(
     });
     selection.warnings.push(
         "the copy has the Secrets of the original, and can reach whatever they name, such as a \
-         mail server or a database elsewhere. Its one-shot services run again"
+         mail server or a database elsewhere. Its tasks run again"
             .to_owned(),
     );
 

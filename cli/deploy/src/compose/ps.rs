@@ -3,26 +3,25 @@
 use std::collections::BTreeSet;
 use std::io::Write as _;
 
-use api::component::idle::{SCALED_TO_ZERO, ScaledToZero};
 use api::component::json::is_terminal;
 use api::json::fields::items;
-use api_typed::app::{APP_LABEL, AppSpec, ObjectId, SERVICE_LABEL, is_stopped, template_owner};
+use api_typed::app::{
+    APP_LABEL, App, AppObjects, AppSpec, PodOwner, SERVICE_LABEL, is_stopped, pod_template,
+};
+use api_typed::idle::is_scaled_to_zero;
 use api_typed::object::Object as _;
 use clap::{Args, ValueEnum};
-use client::core::object::RestMapping;
 use client::params::ListParams;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use kubectl::client_config::{GlobalArgs, text_at};
-use kubectl::error::Result;
+use kubectl::error::{Error, Result};
 use kubectl::pod_lookup::container_status;
 use kubectl::{pod_lookup, tabwriter};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::deployed::{
-    Deployed, belongs_to, container_of, is_one_off, service_of, template_of, templates,
-};
+use super::deployed::{Deployed, belongs_to, container_of, is_one_off, service_of, template_of};
 use crate::project::ProjectArgs;
 
 /// List the containers of the services
@@ -88,89 +87,91 @@ pub async fn run(arguments: &PsArgs, project: &ProjectArgs, connection: &GlobalA
     let session = &deployed.session;
     let pods = deployed.pods().await?;
     let params = ListParams::all().labels(format!("{APP_LABEL}={}", deployed.app.name()));
-    let list = session
+    let deployments = session
         .client
-        .list_page(
-            &RestMapping::of::<Deployment>(),
-            Some(&session.namespace),
-            &params,
-        )
+        .list::<Deployment>(Some(&session.namespace), &params)
         .await?;
+
     let rows = rows(
+        &deployed.app,
         &deployed.spec,
         &pods,
-        items(&list["items"]),
+        &deployments.items,
         Timestamp::now(),
-    );
+    )?;
     Ok(std::io::stdout().write_all(arguments.render(rows).as_bytes())?)
 }
 
-/// Returns a row for each container, and for each service that should have one.
+/// Returns a row for each container, and for each service that lacks its container.
 fn rows<'a>(
+    app: &App,
     spec: &'a AppSpec,
     pods: &'a [Value],
-    deployments: &[Value],
+    deployments: &[Deployment],
     now: Timestamp,
-) -> Vec<Row<'a>> {
+) -> Result<Vec<Row<'a>>> {
     let mut rows = Vec::new();
     for pod in pods {
-        rows.extend(
-            items(&pod["spec"]["containers"])
-                .iter()
-                .map(|container| row(spec, pod, container, now)),
-        );
+        for container in items(&pod["spec"]["containers"]) {
+            rows.push(row(spec, pod, container, now));
+        }
     }
-    for template in templates(spec) {
+
+    let objects = AppObjects::parse(spec).map_err(|error| Error::Message(error.to_string()))?;
+    for owner in objects.pod_owners() {
+        let Some(template) = pod_template(owner.entry) else {
+            continue;
+        };
+        let deployment = deployments
+            .iter()
+            .find(|deployment| deployment.name() == owner.id.name);
         for container in items(&template["spec"]["containers"]) {
             let name = text_at(container, "/name");
-            let has_container = |pod: &Value| container_of(pod, name).is_some();
-            let is_replica =
-                |pod: &Value| !is_one_off(pod) && !is_terminal(pod) && has_container(pod);
-            let deployment = deployments
+            let replicas: Vec<&Value> = pods
                 .iter()
-                .find(|it| has_container(&it["spec"]["template"]));
-            let is_job = |entry: &Value| {
-                ObjectId::of(entry).is_job() && has_container(&entry["spec"]["template"])
-            };
-            let replicas = deployment.and_then(|it| it["spec"]["replicas"].as_i64());
-            let record =
-                deployment.and_then(|it| it["metadata"]["annotations"][SCALED_TO_ZERO].as_str());
-            let stops =
-                |entry: &Value| is_stopped(entry) && has_container(&entry["spec"]["template"]);
-            let has_row = pods
-                .iter()
-                .any(|pod| !is_one_off(pod) && has_container(pod));
-            let is_own = |entry: &&Value| has_container(&template_owner(entry)["spec"]["template"]);
-            let cron_job = spec
-                .objects
-                .iter()
-                .filter(is_own)
-                .find(|it| ObjectId::of(it).is_cron_job());
-            let scheduled =
-                cron_job.map(|it| format!("Scheduled ({})", text_at(it, "/spec/schedule")));
-            let is_suspended = cron_job.is_some_and(is_stopped);
-            let (state, status) = if is_suspended || !has_row && spec.objects.iter().any(stops) {
-                (State::Exited, "Stopped")
-            } else if pods.iter().any(is_replica) || spec.objects.iter().any(is_job) {
-                continue;
-            } else if let Some(scheduled) = &scheduled {
-                (State::Idle, scheduled.as_str())
-            } else if ScaledToZero::of(replicas, record).is_some() {
-                (State::Idle, "Idle (the next request starts it)")
-            } else if replicas == Some(0) {
-                continue;
-            } else {
-                (State::Missing, "No pod")
-            };
-            rows.push(Row {
-                state,
-                status: status.to_owned(),
-                ..row(spec, template, container, now)
-            });
+                .filter(|pod| !is_one_off(pod) && container_of(pod, name).is_some())
+                .collect();
+            if let Some((state, status)) = state_without_pod(app, owner, deployment, &replicas) {
+                rows.push(Row {
+                    state,
+                    status,
+                    ..row(spec, template, container, now)
+                });
+            }
         }
     }
     rows.sort_by_key(|row| row.service);
-    rows
+    Ok(rows)
+}
+
+/// Returns why a service runs no container. `None` if the rows of its `pods` say enough.
+fn state_without_pod(
+    app: &App,
+    owner: &PodOwner,
+    deployment: Option<&Deployment>,
+    pods: &[&Value],
+) -> Option<(State, String)> {
+    let is_scheduled = owner.id.is_cron_job();
+    if is_stopped(owner.entry) && (is_scheduled || pods.is_empty()) {
+        return Some((State::Exited, "Stopped".to_owned()));
+    }
+    if owner.id.is_job() || pods.iter().any(|pod| !is_terminal(pod)) {
+        return None;
+    }
+
+    if app.has_exited_pods(&owner.id) {
+        pods.is_empty()
+            .then(|| (State::Exited, "Exited (0)".to_owned()))
+    } else if is_scheduled {
+        let schedule = text_at(owner.entry, "/spec/schedule");
+        Some((State::Idle, format!("Scheduled ({schedule})")))
+    } else if deployment.is_some_and(is_scaled_to_zero) {
+        Some((State::Idle, "Idle (the next request starts it)".to_owned()))
+    } else if deployment.is_some_and(|deployment| deployment.spec.replicas == Some(0)) {
+        None
+    } else {
+        Some((State::Missing, "No pod".to_owned()))
+    }
 }
 
 fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp) -> Row<'a> {
@@ -273,13 +274,13 @@ fn since(time: &Value, now: Timestamp) -> String {
 /// Returns the ports of a container, the published ones as `8080->80/tcp`.
 fn ports(spec: &AppSpec, pod: &Value, container: &Value) -> String {
     let service = &pod["metadata"]["labels"][SERVICE_LABEL];
-    let balancers = spec.objects.iter().filter(|it| {
-        it["spec"]["type"] == "LoadBalancer"
+    let balancers = spec.objects.iter().filter(|entry| {
+        entry["spec"]["type"] == "LoadBalancer"
             && !service.is_null()
-            && it["spec"]["selector"][SERVICE_LABEL] == *service
+            && entry["spec"]["selector"][SERVICE_LABEL] == *service
     });
     let published: Vec<&Value> = balancers
-        .flat_map(|it| items(&it["spec"]["ports"]))
+        .flat_map(|entry| items(&entry["spec"]["ports"]))
         .collect();
     let protocol = |port: &Value| {
         port["protocol"]
@@ -290,11 +291,11 @@ fn ports(spec: &AppSpec, pod: &Value, container: &Value) -> String {
     let mut all = Vec::new();
     for port in items(&container["ports"]) {
         let target = format!("{}/{}", port["containerPort"], protocol(port));
-        let own = published.iter().filter(|it| {
-            it["targetPort"] == port["containerPort"] && protocol(it) == protocol(port)
+        let own = published.iter().filter(|outer| {
+            outer["targetPort"] == port["containerPort"] && protocol(outer) == protocol(port)
         });
         let outside: Vec<&Value> = own
-            .map(|it| &it["port"])
+            .map(|outer| &outer["port"])
             .chain(port.get("hostPort"))
             .collect();
         all.extend(outside.iter().map(|number| format!("{number}->{target}")));
@@ -356,6 +357,7 @@ impl PsArgs {
 
 #[cfg(test)]
 mod tests {
+    use api::component::idle::SCALED_TO_ZERO;
     use serde_json::json;
 
     use super::*;
@@ -382,10 +384,14 @@ mod tests {
     }
 
     fn output(line: &str) -> String {
-        let deployment = |service| json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": template(service)}});
+        let deployment = |service: &str| {
+            json!({"apiVersion": "apps/v1", "kind": "Deployment",
+            "metadata": {"name": service}, "spec": {"template": template(service)}})
+        };
         let mut objects = ["web", "my_db", "admin", "worker"].map(deployment).to_vec();
         objects.push(deployment("mail"));
         api_typed::app::stop(&mut objects[4], "stop");
+        objects.push(deployment("seed"));
         let ports = json!([{"port": 8080, "targetPort": 80}]);
         objects.push(
             json!({"spec": {"type": "LoadBalancer", "selector": {SERVICE_LABEL: "web"}, "ports": ports}}),
@@ -414,12 +420,11 @@ mod tests {
             objects,
             ..AppSpec::default()
         };
-        parse::<PsArgs>(line).render(rows(
-            &spec,
-            &pods,
-            &[idle],
-            "2026-01-01T12:00:00Z".parse().unwrap(),
-        ))
+        let seed = json!({"kind": "Deployment", "name": "seed", "hasExitedPods": true});
+        let app = crate::test_arguments::app(&spec, json!({"workloads": [seed]}));
+        let idle: Deployment = serde_json::from_value(idle).unwrap();
+        let now = "2026-01-01T12:00:00Z".parse().unwrap();
+        parse::<PsArgs>(line).render(rows(&app, &spec, &pods, &[idle], now).unwrap())
     }
 
     #[test]
@@ -441,7 +446,7 @@ web-3     web       app     -      Unknown (the pod is not ready)       8080->80
         assert_eq!(output("--quiet my_db worker"), "my-db-1\n");
         assert_eq!(
             output("--services --status running --status exited"),
-            "mail\nmigrate\nweb\n"
+            "mail\nmigrate\nseed\nweb\n"
         );
         assert_eq!(
             (output("-q migrate"), output("-q --all migrate")),

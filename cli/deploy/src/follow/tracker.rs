@@ -160,6 +160,7 @@ impl Tracker {
                 WorkloadState::Waiting => "waiting",
                 WorkloadState::Progressing => "starting",
                 WorkloadState::Ready => "ready",
+                WorkloadState::Completed if workload.is_exited() => "exited",
                 WorkloadState::Completed => "completed",
                 WorkloadState::Failed => "failed",
             };

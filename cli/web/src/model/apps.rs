@@ -146,6 +146,9 @@ fn services(
             service.health = None;
             service.state = format!("{:?}", workload.state);
         }
+        if workload.is_exited() {
+            "exited".clone_into(&mut service.state);
+        }
         services.push(service);
     }
 

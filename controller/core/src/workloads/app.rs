@@ -4,6 +4,7 @@
 //! A plan writes the status first, at the cached resourceVersion, and then what follows from it. So the next leader
 //! continues where this one has stopped.
 
+mod exits;
 mod failed_pod;
 mod history;
 mod jobs;
@@ -297,18 +298,9 @@ fn deletions(
     let may_prune = Stage::of(status) != Stage::Progressing;
     let mut deletions = jobs::clean_up(view, status, &rollout.replaced, may_prune);
 
-    // Workloads stay for a running migration, and so do their Services: it may not have connected yet.
-    let has_workload = |name: &str| {
-        removed
-            .iter()
-            .any(|(id, _)| id.workload_kind().is_some() && id.name == name)
-    };
-    let may_serve_job = |id: &ObjectId| {
-        id.workload_kind().is_some() || id.is("", "Service") && has_workload(&id.name)
-    };
+    // A running task may use any object.
     let mut is_unused = |id: &ObjectId| {
-        (rollout.protected.is_empty() || !may_serve_job(id))
-            && !phases.is_needed_in_rollback(id, status, plan)
+        rollout.protected.is_empty() && !phases.is_needed_in_rollback(id, status, plan)
     };
     let is_due =
         |(id, _): &&(ObjectId, _)| may_prune && is_unused(id) || rollout.replaced.contains(id);
@@ -332,7 +324,8 @@ fn deletions(
 /// Returns the App of a pod while its pods matter. At other times, the status of the workloads is enough.
 fn observing_app(cache: &Cache, pod: &Pod) -> Option<Key> {
     let key = Key::new(pod.namespace(), pod.label(APP_LABEL)?);
-    (Stage::of(cache.get::<App>(&key)?.status.as_ref()?) != Stage::Settled).then_some(key)
+    let stage = Stage::of(cache.get::<App>(&key)?.status.as_ref()?);
+    (stage != Stage::Settled || app::has_exited(pod)).then_some(key)
 }
 
 fn set_ready_condition(status: &mut AppStatus, problem: Option<&str>, now: Timestamp) {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
 use api::rbac::{READ, Rule};
+use api_typed::app::has_exited;
 use api_typed::node::taints;
 use api_typed::object::Object as _;
 use api_typed::pod::is_available;
@@ -225,7 +226,7 @@ impl SetState<'_> {
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
-        is_available(pod, self.set.spec.min_ready_seconds.unwrap_or(0), self.now)
+        has_exited(pod) || is_available(pod, self.set.spec.min_ready_seconds.unwrap_or(0), self.now)
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use api::component::disruption::REPLACES;
 use api::generate_name;
 use api::rbac::{READ, Rule};
-use api_typed::app::has_completed;
+use api_typed::app::has_exited;
 use api_typed::object::{Object as _, TypedObject, controller_reference};
 use api_typed::pod::{is_active, is_terminal, node_name};
 use jiff::Timestamp;
@@ -148,12 +148,13 @@ pub fn reconcile<O: TypedObject>(
     let mut plan = Plan::default();
     let spec = &set.spec;
 
-    // A completed pod still counts as a replica. An App can have a service that runs once and
-    // exits, and replacing its pod would run that service again.
+    // An exited pod of an App still counts as a replica, because a replacement would run its
+    // service again. Without replicas, such a pod is left alone, and so keeps its logs.
+    let has_replicas = spec.replicas != Some(0);
     let candidates = input
         .pods
         .iter()
-        .filter(|pod| is_active(pod) || has_completed(pod))
+        .filter(|pod| is_active(pod) || has_replicas && has_exited(pod))
         .cloned();
     let claimed = claim(owner, &spec.selector, candidates);
     plan.push_parallel(claimed.patches);

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
 use api::rbac::{READ, Rule};
+use api_typed::app::has_exited;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_active, is_available};
 use jiff::Timestamp;
@@ -283,7 +284,7 @@ impl SetState<'_> {
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
-        is_active(pod) && is_available(pod, self.min_ready_seconds(), self.now)
+        has_exited(pod) || is_active(pod) && is_available(pod, self.min_ready_seconds(), self.now)
     }
 
     fn pod_name(&self, ordinal: i64) -> String {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE};
-use api_typed::app::STOPPED;
+use api_typed::app::{BY_EXIT, STOPPED};
 use api_typed::component::{required_node_affinity, untolerated_taint};
 use api_typed::object::Object as _;
 use api_typed::pod::is_active;
@@ -24,6 +24,13 @@ const MAX_NODES: usize = 3;
 
 pub fn explain(cx: &Context<'_>, set: &DaemonSet) -> ExplainResult {
     let id = ObjectId::of(set);
+    if set.annotation(STOPPED) == Some(BY_EXIT) {
+        return Ok(vec![Finding::healthy(
+            "Exited",
+            id,
+            "has exited with status 0",
+        )]);
+    }
     if set.annotation(STOPPED).is_some() {
         return Ok(vec![Finding::healthy("Stopped", id, "is stopped")]);
     }

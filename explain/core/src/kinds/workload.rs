@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api::component::disruption::SURGE_UNTIL;
+use api_typed::app::{BY_EXIT, STOPPED, has_exited};
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::pod::{container_statuses, is_active, is_available, is_ready, is_terminal, phase};
@@ -52,7 +53,8 @@ impl Replicas<'_> {
         let available = active()
             .filter(|pod| is_available(pod, self.min_ready_seconds, cx.now()))
             .count();
-        let is_complete = ready >= self.wanted && self.outdated == 0;
+        let exited = self.pods.iter().filter(|pod| has_exited(pod)).count();
+        let is_complete = ready + exited >= self.wanted && self.outdated == 0;
         if !is_complete {
             // A pod that does not end keeps its successor from being created.
             let stuck = self
@@ -68,6 +70,7 @@ impl Replicas<'_> {
         let id = self.id.clone();
         let wanted = self.wanted;
         let state = match self.outdated {
+            0 if exited > 0 => format!("has {ready} of {wanted} pods ready, and {exited} exited"),
             0 => format!("has {ready} of {wanted} pods ready"),
             old => format!(
                 "has not finished its rollout: {ready} of {wanted} pods ready, {old} outdated"
@@ -85,6 +88,8 @@ impl Replicas<'_> {
                 state
             };
             Finding::new(Verdict::of(&causes), reason, id, state).because(causes)
+        } else if wanted == 0 && self.workload.annotation(STOPPED) == Some(BY_EXIT) {
+            Finding::healthy("Exited", id, "has exited with status 0")
         } else if wanted == 0 {
             Finding::healthy("ScaledToZero", id, "is scaled to 0 replicas").field("spec.replicas")
         } else if available < ready {

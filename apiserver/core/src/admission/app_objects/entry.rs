@@ -8,7 +8,7 @@ use api::field_error::{ErrorKind, FieldError};
 use api::kind::Kind;
 use api::registry::{Resource, split_api_version};
 use api::status::Status;
-use api_typed::app::{App, AppSpec, ObjectId, Revision, as_job};
+use api_typed::app::{App, AppSpec, ObjectId, Revision};
 use api_typed::network_attachment;
 use bytes::Bytes;
 use http::StatusCode;
@@ -162,12 +162,7 @@ impl<'a> Entry<'a> {
         if self.id.is_job() || (is_added && !self.id.is_claim()) {
             self.authorize(call, app, "delete")?;
         }
-
-        let job = as_job(self.object);
-        let job = job.as_ref().and_then(|job| Entry::removed(call, job));
-        let Some(mut job) = job else { return Ok(()) };
-        job.subject.clone_from(&self.subject);
-        job.authorize_writes(call, app, true)
+        Ok(())
     }
 
     /// Fails unless the author may use a verb on the object. A Job has another name in each

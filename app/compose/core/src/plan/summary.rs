@@ -20,6 +20,7 @@ pub fn summary(current: &Current, next: &AppSpec) -> Vec<String> {
         let change = match before.entry(&ObjectId::of(entry)) {
             Some(old) if old == entry => continue,
             Some(old) if old == content && is_stopped(entry) => "stop".to_owned(),
+            Some(old) if old == content && ObjectId::of(entry).is_job() => "run".to_owned(),
             Some(old) if old == content => "restart".to_owned(),
             Some(old) => fields::changed(old, content, &current.secrets)
                 .1

@@ -171,3 +171,45 @@ fn migration_of_an_earlier_release_runs_only_if_it_is_named() {
         ""
     );
 }
+
+#[test]
+fn selected_tasks_run_in_each_deployment_that_changes_something() {
+    let deploy = |running: &AppSpec, text: &str, services: &str| {
+        let selected = Selected::new(&load(text), &names(services), false);
+        let app = app(running, json!({}));
+        selected.revision(Some(&app), running, spec(text), None, "now")
+    };
+    let running = spec(PROJECT);
+    let edited = PROJECT.replace("nginx", "caddy");
+
+    let next = deploy(&running, &edited, "");
+    assert_eq!(changed(&running, &next), "migrate proxy");
+    assert_eq!(deploy(&next, &edited, ""), next);
+    assert_eq!(
+        changed(&running, &deploy(&running, &edited, "proxy")),
+        "proxy"
+    );
+
+    // The task would fail without its database.
+    let stopped = after(&running, Operation::Stop, "db");
+    assert_eq!(
+        changed(&stopped, &deploy(&stopped, &edited, "proxy migrate")),
+        "proxy"
+    );
+}
+
+#[test]
+fn deployment_and_start_begin_a_service_that_has_exited() {
+    let running = spec(PROJECT);
+    let proxy = json!({"kind": "Deployment", "name": "proxy", "hasExitedPods": true});
+    let app = app(&running, json!({"workloads": [proxy]}));
+    let check = |operation, services| {
+        let next = operate(&app, &running, operation, &names(services), true, "now");
+        changed(&running, &next.unwrap())
+    };
+
+    let deployed = Selected::default().revision(Some(&app), &running, spec(PROJECT), None, "now");
+    assert_eq!(changed(&running, &deployed), "proxy");
+    assert_eq!(check(Operation::Start, "proxy"), "proxy");
+    assert_eq!(check(Operation::Restart, "db"), "db");
+}

@@ -3,7 +3,7 @@
 use api::json::fields::items;
 use api_typed::annotations::{CONTAINER_OPTIONS, OWN_NAMES};
 use api_typed::anonymous_volume::ANONYMOUS_LABEL;
-use api_typed::app::{App, AppSpec, SERVICE_LABEL};
+use api_typed::app::{App, AppSpec, MAY_COMPLETE, SERVICE_LABEL};
 use api_typed::container_options::PodOptions;
 use api_typed::object::controller_reference;
 use compose_core::{NO_ENTRYPOINT, escaped, object_name};
@@ -43,7 +43,13 @@ pub fn one_off(
     remove_fields(
         &mut container,
         "",
-        &["ports", "startupProbe", "readinessProbe", "livenessProbe"],
+        &[
+            "restartPolicy",
+            "ports",
+            "startupProbe",
+            "readinessProbe",
+            "livenessProbe",
+        ],
     );
     let has_entrypoint = template["metadata"]["annotations"][NO_ENTRYPOINT].is_null();
     set_process(&mut container, arguments, has_entrypoint)?;
@@ -60,6 +66,7 @@ pub fn one_off(
     pod["spec"]["containers"] = json!([container]);
     pod["spec"]["volumes"] = volumes(spec, template);
     pod["spec"]["restartPolicy"] = json!("Never");
+    remove_fields(&mut pod, "/metadata/annotations", &[MAY_COMPLETE]);
     // These keep replicas apart. The pod must fit beside them.
     remove_fields(&mut pod["spec"], "", &["topologySpreadConstraints"]);
     if let Some(affinity) = pod.pointer_mut("/spec/affinity") {

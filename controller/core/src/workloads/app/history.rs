@@ -217,7 +217,7 @@ pub(super) fn target_spec<'a>(
     } else {
         Cow::Borrowed(&app.spec)
     };
-    Ok(AppSpec::with_one_shots(spec, &status.jobs))
+    Ok(spec)
 }
 
 /// Returns the content of a kept revision, or why it is unknown.

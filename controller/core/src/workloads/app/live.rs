@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_typed::app::{APP_LABEL, APPLIED_DIGEST, App, ObjectId, WorkloadKind};
-use api_typed::backup::DATA_REPLACED;
+use api_typed::app::{APP_LABEL, APPLIED_DIGEST, App, ObjectId, STOPPED, WorkloadKind};
 use api_typed::object::{Object as _, TypedObject};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -206,7 +205,7 @@ fn found(meta: &ObjectMeta) -> Live {
         deletion_timestamp: meta.deletion_timestamp.clone(),
         owner_references: meta.owner_references.clone(),
         labels: only(&[APP_LABEL], &meta.labels),
-        annotations: only(&[APPLIED_DIGEST, DATA_REPLACED], &meta.annotations),
+        annotations: only(&[APPLIED_DIGEST, STOPPED], &meta.annotations),
         ..ObjectMeta::default()
     }))
 }

@@ -308,7 +308,7 @@ impl Phases<'_> {
                     observed_from,
                     plan,
                 );
-                let is_settled = self.rollout.is_ready() && !self.has_starting_worker(plan);
+                let is_settled = self.rollout.is_ready();
                 if is_pruned && is_settled && !is_failing && is_observed {
                     let last = set_phase(status, Phase::Succeeded)?;
                     last.message = self.warnings(warning);
@@ -323,20 +323,6 @@ impl Phases<'_> {
             }
         }
         None
-    }
-
-    /// Returns whether a Job that may run forever has not had the time to become ready. While a server is stopped, the
-    /// revision is ready without it.
-    fn has_starting_worker(&self, plan: &mut Plan) -> bool {
-        self.rollout.workloads.iter().any(|it| {
-            let deadline = add_seconds(
-                self.time(it.status.started_at.as_ref()),
-                jobs::START_SECONDS,
-            );
-            it.workload.may_run_forever()
-                && it.status.state == WorkloadState::Progressing
-                && !plan.is_due(deadline, self.view.now)
-        })
     }
 
     /// Returns what is wrong with a revision that succeeds.

@@ -1,25 +1,24 @@
-//! Applies the target revision of an App: first all that is no workload, then each workload when its dependencies hold.
+//! Applies the target revision of an App.
+//!
+//! The objects that are no workloads come first. Each workload follows when its dependencies hold.
+//! Nothing is written while a task of another revision runs.
 
 use std::collections::BTreeSet;
 
 use api_typed::app::{
-    AppStatus, Dependency, JobInputs, JobRuns, ObjectId, SERVICE_LABEL, StartCondition, Workload,
-    WorkloadKind, WorkloadState, WorkloadStatus, has_completed, is_stopped,
+    AppStatus, JobRuns, ObjectId, StartCondition, Workload, WorkloadKind, WorkloadState,
+    WorkloadStatus, is_stopped,
 };
-use api_typed::backup::data_identity;
-use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, is_ready};
 use api_typed::time::to_api_time;
 use k8s_openapi::Resource as _;
-use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
 
-use super::live::Live;
 use super::objects::{self, RETRY_SECONDS};
-use super::readiness::Readiness;
+use super::readiness::{Need, Readiness};
 use super::view::{Stage, View};
 use super::writers::{self, Takeover};
-use super::{jobs, start_times};
+use super::{exits, jobs, start_times};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::time::add_seconds;
 
@@ -90,14 +89,20 @@ impl<'a> Rollout<'a> {
             }
         }
 
+        if !rollout.object_writes.is_empty() && rollout.wait_for_task(view, plan).is_some() {
+            rollout.object_writes.clear();
+        }
+
         for workload in workloads {
             let previous = status
                 .workloads
                 .iter()
                 .find(|status| is_status_of(status, workload));
             let record = carry_over(view, workload, previous, plan);
-            let progress =
-                rollout.plan_workload(view, workload, workloads, record, &mut status.jobs, plan);
+            let progress = rollout.plan_workload(view, workload, record, &mut status.jobs, plan);
+            if view.is_applied(workload) && progress.status.state != WorkloadState::Waiting {
+                exits::record(view, &progress.status, status);
+            }
             rollout.workloads.push(progress);
         }
         start_times::record(view, &mut rollout.workloads);
@@ -108,74 +113,53 @@ impl<'a> Rollout<'a> {
         &mut self,
         view: &View<'a>,
         workload: &'a Workload<'a>,
-        all: &[Workload],
         mut status: WorkloadStatus,
         runs: &mut Vec<JobRuns>,
         plan: &mut Plan,
     ) -> Progress<'a> {
-        let claim_uid =
-            |name: &str| match view.live(&ObjectId::new("", "PersistentVolumeClaim", name)) {
-                Live::Found(meta) => Some(data_identity(&meta)),
-                Live::Absent | Live::Unknown(_) => None,
-            };
-        let inputs = || JobInputs::of(workload, all, &claim_uid);
-
-        let wait = || {
-            self.wait(view, workload, &status)
-                .or_else(|| jobs::wait_for_databases(view, workload, all, plan))
-        };
-        let waiting = status.started_at.is_none().then(wait).flatten();
-        let applying = || Readiness::new(WorkloadState::Progressing, "is being applied");
-        let (mut readiness, change) = if let Some(why) = waiting {
-            let is_job = workload.kind == WorkloadKind::Job;
-            let deletion = if is_job {
-                jobs::stop_superseded(view, workload, &inputs(), runs)
-            } else {
-                None
-            };
-            (Readiness::new(WorkloadState::Waiting, why), Ok(deletion))
-        } else if let Some(why) = self.wait_for_others(view, workload, plan) {
-            (applying(), Err(why))
-        } else if jobs::has_just_become_one_shot(workload, runs) {
-            (applying(), Err("has completed".to_owned()))
-        } else if workload.kind == WorkloadKind::Job && is_stopped(workload.entry) {
-            jobs::stop(view, workload, runs)
-        } else if workload.kind == WorkloadKind::Job {
-            jobs::run(view, workload, inputs(), runs, plan)
+        let is_job = workload.kind == WorkloadKind::Job;
+        let needs_write = if is_job {
+            jobs::is_due(view, workload, runs)
         } else {
-            match objects::apply(view, workload.entry, plan) {
-                Ok(None) => (Readiness::of(view, workload, plan), Ok(None)),
-                change => (applying(), change),
-            }
+            !view.is_applied(workload)
         };
-        if readiness.pods.iter().any(|pod| has_completed(pod)) {
-            jobs::record_one_shot(view, workload, inputs(), runs);
+
+        // The deadline of a workload begins only after these waits.
+        let mut waiting = None;
+        if needs_write {
+            waiting = self.wait_for_task(view, plan);
+        }
+        if waiting.is_none() && status.started_at.is_none() {
+            waiting = self.wait(view, workload, &status);
         }
 
-        if workload.kind != WorkloadKind::Job && matches!(change, Ok(Some(_))) {
-            jobs::forget_inputs(
-                view,
-                workload,
-                &JobInputs::of(workload, &[], &claim_uid),
-                runs,
-            );
-        }
+        let (mut readiness, need) = if let Some(why) = waiting {
+            (Readiness::new(WorkloadState::Waiting, why), Need::Nothing)
+        } else if let Some(why) = self.wait_for_others(workload) {
+            (applying(), Need::Wait(why))
+        } else if is_job {
+            jobs::run(view, workload, runs, plan)
+        } else {
+            self.apply_service(view, workload, plan)
+        };
 
-        let is_applied = matches!(change, Ok(None));
-        match change {
-            Ok(write) => self
-                .workload_writes
-                .extend(write.filter(|_| self.blocker.is_none())),
-            Err(why) => {
+        let is_applied = matches!(need, Need::Nothing);
+        match need {
+            Need::Write(write) if self.blocker.is_none() => self.workload_writes.push(*write),
+            Need::Write(_) | Need::Nothing => {}
+            Need::Wait(why) => {
                 plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
                 readiness.message = why;
             }
         }
 
-        if workload.kind == WorkloadKind::Job {
+        if is_job {
             status.name = jobs::current_name(view, workload, runs);
         }
-        // A worker may fail only because its database is stopped.
+        // A workload that waits for its dependencies can still be exited from an earlier revision.
+        status.has_exited_pods =
+            readiness.has_exited_pods || exits::is_stopped_by_exit(view, workload);
+        // A worker Job may fail only because its database is stopped.
         status.was_unhealthy |= workload.may_run_forever() && view.spec.stopped_server().is_some();
         update_status(view, workload, &mut status, &mut readiness);
         Progress {
@@ -187,52 +171,58 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Returns why a workload cannot be written yet: a migration may be connected to it, or its files have another writer.
-    fn wait_for_others(
+    /// Returns the state of a workload that is no Job, and what the workload needs.
+    fn apply_service(
         &mut self,
-        view: &View,
+        view: &View<'a>,
         workload: &Workload,
         plan: &mut Plan,
-    ) -> Option<String> {
-        let mut must_end = |job: &Job| {
-            job.label(SERVICE_LABEL) == Some(workload.service)
-                || jobs::may_use(job, workload)
-                    && Readiness::of(view, workload, plan)
-                        .pods
-                        .iter()
-                        .any(|pod| is_ready(pod))
-        };
-        if workload.kind != WorkloadKind::Job
-            && !view.is_applied(workload)
-            && let Some(job) = self.protected.iter().find(|job| must_end(job))
-        {
-            return Some(jobs::waiting_for(job));
+    ) -> (Readiness<'a>, Need) {
+        match objects::apply(view, workload.entry, plan) {
+            Err(why) => (applying(), Need::Wait(why)),
+            Ok(Some(mut write)) => {
+                if exits::stays_exited(view, workload)
+                    && let Some(exited) = exits::apply_exited(view, workload)
+                {
+                    write = exited;
+                }
+                (applying(), Need::Write(Box::new(write)))
+            }
+            Ok(None) => {
+                let readiness = Readiness::of(view, workload, plan);
+                if readiness.state == WorkloadState::Completed
+                    && !exits::is_stopped_by_exit(view, workload)
+                {
+                    self.workload_writes
+                        .extend(exits::apply_exited(view, workload));
+                }
+                self.workload_writes.extend(exits::clean_up(view, workload));
+                (readiness, Need::Nothing)
+            }
+        }
+    }
+
+    /// Blocks all writes if a task of another revision runs, and returns the message about that.
+    fn wait_for_task(&mut self, view: &View, plan: &mut Plan) -> Option<String> {
+        // In these stages, a write can only repair what the task may need.
+        if matches!(view.stage, Stage::Settled | Stage::Stopped) {
+            return None;
         }
 
+        let why = jobs::waiting_for(self.protected.first()?);
+        plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
+        self.blocker = Some(why.clone());
+        Some(why)
+    }
+
+    /// Returns why a workload cannot be written yet: its files have another writer.
+    fn wait_for_others(&mut self, workload: &Workload) -> Option<String> {
         let own = self
             .takeovers
             .iter()
-            .filter(|it| it.to == workload.id || it.from == workload.id);
+            .filter(|takeover| takeover.to == workload.id || takeover.from == workload.id);
         let Takeover { from, to, location } = own.clone().next()?;
 
-        // A migration can be waiting for this very workload, if its predecessor does not answer.
-        let may_be_used = objects::may_have_ready_pod(view, from);
-        // The gateway already sends requests to a successor with a route, so that one waits only for a Job that needs it.
-        let must_wait = |job: &Job| {
-            !workload.has_route
-                || from.is_job()
-                || jobs::may_use(job, workload)
-                || jobs::depends_on(job, &from.name)
-        };
-        let needs_successor =
-            |job: &Job| jobs::depends_on(job, &to.name) && !jobs::depends_on(job, &from.name);
-        if let Some(job) = self
-            .protected
-            .iter()
-            .find(|job| may_be_used && must_wait(job) && !needs_successor(job))
-        {
-            return Some(jobs::waiting_for(job));
-        }
         if self.blocker.is_none() {
             self.replaced
                 .extend(own.map(|takeover| takeover.from.clone()));
@@ -254,41 +244,42 @@ impl<'a> Rollout<'a> {
                 return Some("was not applied, because the revision has failed".to_owned());
             }
             _ if is_stopped(workload.entry) => return None,
-            // A run records the uids of its claims, so they are created first.
-            Stage::Progressing
-                if self.blocker.is_some()
-                    || workload.kind == WorkloadKind::Job && !self.has_objects() =>
-            {
-                return Some("waiting for other objects".to_owned());
-            }
             Stage::Progressing => {}
             _ => return None,
         }
+
+        // A Job has only one attempt, so it must find all its objects.
+        let lacks_objects = workload.kind == WorkloadKind::Job && !self.has_objects();
+        if self.blocker.is_some() || lacks_objects {
+            return Some(match self.protected.first() {
+                Some(job) => jobs::waiting_for(job),
+                None => "waiting for other objects".to_owned(),
+            });
+        }
+
         let is_unchanged = status.earlier_restarts.is_some();
-        workload.dependencies.iter().find_map(
-            |&Dependency {
-                 position,
-                 condition,
-             }| {
-                let other = self.workloads.get_mut(position)?;
-                let is_reached = other.status.state != WorkloadState::Waiting;
-                if other.meets(condition)
-                    || is_reached && is_unchanged && other.status.was_unhealthy
-                {
-                    return None;
-                }
-                other.is_awaited = true;
-                let verb = if condition == StartCondition::Healthy {
-                    "is"
-                } else {
-                    "has"
-                };
-                Some(format!(
-                    "waiting until {} {verb} {condition}",
-                    other.status.service
-                ))
-            },
-        )
+        for dependency in &workload.dependencies {
+            let condition = dependency.condition;
+            let Some(other) = self.workloads.get_mut(dependency.position) else {
+                continue;
+            };
+            let is_reached = other.status.state != WorkloadState::Waiting;
+            if other.meets(condition) || is_reached && is_unchanged && other.status.was_unhealthy {
+                continue;
+            }
+
+            other.is_awaited = true;
+            let verb = if condition == StartCondition::Healthy {
+                "is"
+            } else {
+                "has"
+            };
+            return Some(format!(
+                "waiting until {} {verb} {condition}",
+                other.status.service
+            ));
+        }
+        None
     }
 
     /// Returns whether all objects that are no workloads are those of the revision.
@@ -302,15 +293,16 @@ impl<'a> Rollout<'a> {
             && self
                 .workloads
                 .iter()
-                .all(|it| it.readiness.is_done() || it.is_excused())
+                .all(|progress| progress.readiness.is_done() || progress.is_excused())
     }
 
     /// Returns why an object cannot be written.
     pub fn write_problem(&self, view: &View) -> Option<String> {
         let has_writes = !self.object_writes.is_empty() || !self.workload_writes.is_empty();
-        self.blocker
-            .clone()
-            .or_else(|| view.write_error.filter(|_| has_writes).map(str::to_owned))
+        if self.blocker.is_some() || !has_writes {
+            return self.blocker.clone();
+        }
+        view.write_error.map(str::to_owned)
     }
 
     /// Returns the first reason why not everything is ready.
@@ -318,13 +310,13 @@ impl<'a> Rollout<'a> {
         let unready = || {
             self.workloads
                 .iter()
-                .find(|it| !it.readiness.is_done())
+                .find(|progress| !progress.readiness.is_done())
                 .map(Progress::describe)
         };
         let outdated = || {
             self.workloads
                 .iter()
-                .find(|it| it.readiness.is_outdated)
+                .find(|progress| progress.readiness.is_outdated)
                 .map(Progress::describe)
         };
         let unapplied = || (!self.has_objects()).then(|| "applying its objects".to_owned());
@@ -380,6 +372,10 @@ impl Progress<'_> {
     }
 }
 
+fn applying<'a>() -> Readiness<'a> {
+    Readiness::new(WorkloadState::Progressing, "is being applied")
+}
+
 /// Brings the status of a workload up to date.
 fn update_status(
     view: &View,
@@ -422,9 +418,7 @@ fn is_status_of(status: &WorkloadStatus, workload: &Workload) -> bool {
         Job::KIND => status.name.rsplit_once('-').map_or("", |(name, _)| name),
         _ => &status.name,
     };
-    // A Deployment can turn out to be a one-shot service.
-    let is_one_shot = status.kind == Deployment::KIND && workload.may_run_forever();
-    (status.kind == workload.id.kind || is_one_shot) && name == workload.id.name
+    status.kind == workload.id.kind && name == workload.id.name
 }
 
 /// Returns the stored status of a workload, or at the beginning of a revision its first one.
@@ -467,6 +461,6 @@ fn restarts(readiness: &Readiness) -> i64 {
         .pods
         .iter()
         .flat_map(|pod| container_statuses(pod))
-        .map(|it| i64::from(it.restart_count))
+        .map(|container| i64::from(container.restart_count))
         .sum()
 }

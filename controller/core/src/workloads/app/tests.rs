@@ -1,6 +1,7 @@
 //! Tests of the App controller, together with those of Deployments and ReplicaSets.
 
 mod data;
+mod exits;
 mod jobs;
 mod objects;
 mod orphans;

@@ -30,16 +30,17 @@ pub(super) fn takeovers(view: &View, workloads: &[Workload], runs: &[JobRuns]) -
     let mut gained = Vec::new();
     for workload in workloads
         .iter()
-        .filter(|it| !it.locations.is_empty() && stops_first(it.entry))
+        .filter(|workload| !workload.locations.is_empty() && stops_first(workload.entry))
     {
-        if view.is_applied(workload) || workload.kind == WorkloadKind::Job && view.is_rollback {
+        let is_task = workload.kind == WorkloadKind::Job && !workload.may_run_forever();
+        if view.is_applied(workload) || is_task && view.is_rollback {
             continue;
         }
         let present = live_locations(view, &workload.id);
         let added = workload
             .locations
             .iter()
-            .filter(|it| !it.is_among(&present) && !view.spec.is_shared(it));
+            .filter(|location| !location.is_among(&present) && !view.spec.is_shared(location));
         gained.extend(added.map(|location| (&workload.id, location)));
     }
     if gained.is_empty() {
@@ -92,8 +93,8 @@ fn live_locations(view: &View, id: &ObjectId) -> BTreeSet<Location> {
     let deployment = view
         .cache
         .named::<Deployment>(view.app.namespace(), &id.name);
-    if let Some(deployment) =
-        deployment.filter(|_| id.workload_kind() == Some(WorkloadKind::Deployment))
+    if let Some(deployment) = deployment
+        && id.workload_kind() == Some(WorkloadKind::Deployment)
     {
         let sets = view.cache.owned_by::<ReplicaSet>(deployment.uid());
         for set in sets.filter(|set| set.spec.replicas != Some(0)) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
 use api::generate_name;
+use api_typed::app::has_exited;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, node_name, phase};
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -118,7 +119,7 @@ fn delete_finished_and_surplus(
                 }
                 Err(at) => plan.requeue_at(at),
             },
-            "Succeeded" => {
+            "Succeeded" if !has_exited(pod) => {
                 let message =
                     format!("Found succeeded daemon pod {pod_description}, will try to delete it");
                 plan.events

@@ -1,5 +1,6 @@
 //! Status of a DaemonSet.
 
+use api_typed::app::has_exited;
 use api_typed::pod::is_ready;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
@@ -30,7 +31,7 @@ pub(super) fn write(state: &SetState, plan: &mut Plan) {
         // The oldest pod represents the node: a surge pod has not replaced it yet.
         let Some(oldest) = pods.first() else { continue };
         current += 1;
-        if is_ready(oldest) {
+        if is_ready(oldest) || has_exited(oldest) {
             ready += 1;
             if state.is_available(oldest) {
                 available += 1;

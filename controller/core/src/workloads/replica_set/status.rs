@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api_typed::app::has_exited;
 use api_typed::condition;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_available, is_ready};
@@ -39,12 +40,14 @@ pub fn next(
     let mut status = set.status.clone().unwrap_or_default();
     status.replicas = count(active.iter());
     status.fully_labeled_replicas = non_zero(count(active.iter().filter(|pod| fully_labeled(pod))));
-    status.ready_replicas = non_zero(count(active.iter().filter(|pod| is_ready(pod))));
-    status.available_replicas = non_zero(count(
-        active
-            .iter()
-            .filter(|pod| is_available(pod, min_ready, now)),
+    // A rolling update must not wait for a pod that has exited.
+    status.ready_replicas = non_zero(count(
+        active.iter().filter(|pod| is_ready(pod) || has_exited(pod)),
     ));
+    status.available_replicas =
+        non_zero(count(active.iter().filter(|pod| {
+            is_available(pod, min_ready, now) || has_exited(pod)
+        })));
     status.terminating_replicas = terminating;
     status.observed_generation = set
         .metadata

@@ -1,5 +1,6 @@
 //! Order in which the pods of a StatefulSet are created, deleted and updated.
 
+use api_typed::app::has_exited;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_active, is_terminal, phase};
 use k8s_openapi::api::core::v1::Pod;
@@ -147,7 +148,7 @@ impl<'a> Rollout<'a> {
     fn needs_update(&self, ordinal: i64, pod: &Pod) -> bool {
         let state = self.state;
         state.is_rolling()
-            && is_active(pod)
+            && (is_active(pod) || has_exited(pod))
             && !state.is_below_partition(ordinal)
             && revision_of(pod) != state.update_revision
             && !(self.is_update_stuck && revision_of(pod) == state.current_revision)

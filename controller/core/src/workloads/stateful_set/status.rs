@@ -1,5 +1,6 @@
 //! Status of a StatefulSet.
 
+use api_typed::app::has_exited;
 use api_typed::condition::{self, Condition as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_available, is_ready, phase};
@@ -17,7 +18,7 @@ const BLOCKED: &str = "Blocked";
 /// Adds a write for the status if it has changed.
 pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan) {
     let pods = || state.pods.values().copied();
-    let ready = || pods().filter(|pod| phase(pod) == "Running" && is_ready(pod));
+    let ready = || pods().filter(|pod| phase(pod) == "Running" && is_ready(pod) || has_exited(pod));
     let at_revision = |revision: &str| {
         count(pods().filter(|pod| !pod.is_terminating() && revision_of(pod) == revision))
     };
@@ -51,9 +52,9 @@ pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan
         observed_generation: state.set.metadata.generation,
         replicas: count(pods()),
         ready_replicas: non_zero(count(ready())),
-        available_replicas: Some(count(
-            ready().filter(|pod| is_available(pod, state.min_ready_seconds(), state.now)),
-        )),
+        available_replicas: Some(count(ready().filter(|pod| {
+            has_exited(pod) || is_available(pod, state.min_ready_seconds(), state.now)
+        }))),
         current_replicas: non_zero(at_revision(current)),
         updated_replicas: non_zero(updated),
         current_revision: Some(current.into()),

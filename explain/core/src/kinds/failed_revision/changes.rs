@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::app::{DATA_FROM, ObjectId};
+use api_typed::app::{DATA_FROM, ObjectId, RUN};
 use serde_json::Value;
 
 use crate::context::Context;
@@ -76,7 +76,7 @@ pub fn of_fields(
             first.push(format!("{field} ({from} -> {to})"));
         } else if let Some(keys) = changed_keys(cx, namespace, path, texts) {
             first.push(keys);
-        } else {
+        } else if !path.ends_with(RUN) {
             others.push(field.to_owned());
         }
     }

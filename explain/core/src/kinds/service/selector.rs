@@ -1,8 +1,9 @@
 //! Why the selector of a Service matches no pod.
 
 use api_typed::annotations::IDLE_AFTER;
-use api_typed::app::is_stopped;
+use api_typed::app::{APP_LABEL, SERVICE_LABEL, is_stopped, is_stopped_by_exit};
 use api_typed::idle::scaled_to_zero;
+use api_typed::load_balancer::is_load_balancer;
 use api_typed::object::Object;
 use explain_types::{Finding, Fix, ObjectId, Write};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
@@ -17,6 +18,26 @@ use crate::{Context, Unreadable};
 /// Maximum number of workloads whose labels are shown.
 const MAX_SHOWN: usize = 3;
 
+/// Returns the finding about a Service whose workload has exited. That is a problem only for a
+/// published port, or for a client such as a route.
+fn exited(service: &Service, workload: &ObjectId) -> Finding {
+    let id = ObjectId::of(service);
+    let message = format!("has no endpoints, because {workload} has exited with status 0");
+    let finding = if is_load_balancer(service) {
+        Finding::broken("Exited", id, message)
+    } else {
+        Finding::healthy("Exited", id, message)
+    };
+
+    let (Some(app), Some(name)) = (service.label(APP_LABEL), service.label(SERVICE_LABEL)) else {
+        return finding;
+    };
+    let namespace = service.namespace();
+    let command = format!("orlop compose -p {app} -n {namespace} restart {name}");
+    finding
+        .fix(Fix::guess("start it again; to keep it running, set restart: always").command(command))
+}
+
 pub(super) fn without_pods(
     cx: &Context<'_>,
     service: &Service,
@@ -28,10 +49,13 @@ pub(super) fn without_pods(
         .iter()
         .filter(|(_, replicas)| matches!(replicas, None | Some(0)))
     {
-        if cx
-            .get_json(workload)?
-            .is_some_and(|object| is_stopped(&object))
-        {
+        let Some(object) = cx.get_json(workload)? else {
+            continue;
+        };
+        if is_stopped_by_exit(&object) {
+            return Ok(exited(service, workload));
+        }
+        if is_stopped(&object) {
             let message = format!("has no endpoints, because {workload} is stopped");
             return Ok(
                 Finding::healthy(STOPPED, id, message).evidence("`orlop compose start` starts it")

@@ -1,7 +1,5 @@
 //! Tests of when the Jobs of an App run.
 
-use api_typed::app::WAIT_FOR;
-
 use super::*;
 
 fn objects(migration: &str, image: &str) -> [Value; 2] {
@@ -18,6 +16,26 @@ impl Shop {
             json!({"type": condition, "status": "True", "message": "too many failures"});
         self.0
             .patch("jobs", job, json!({"status": {"conditions": [condition]}}));
+        self.wait(0);
+    }
+
+    /// Gives a Job a pod that runs.
+    fn start(&mut self, name: &str) {
+        let job = self.0.get("jobs", name);
+        let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": name,
+            "controller": true, "uid": job["metadata"]["uid"]});
+        let mut pod = job["spec"]["template"].clone();
+        pod["metadata"]["name"] = json!(name);
+        pod["metadata"]["ownerReferences"] = json!([owner]);
+        self.0.put("pods", pod);
+        self.wait(0);
+
+        let container = json!({"name": "c", "ready": true, "state": {"running": {}}});
+        self.0.patch(
+            "pods",
+            name,
+            json!({"status": {"containerStatuses": [container]}}),
+        );
         self.wait(0);
     }
 
@@ -140,35 +158,57 @@ fn job_gets_its_ttl_when_its_result_is_recorded() {
 }
 
 #[test]
-fn job_that_may_run_forever_is_ready_with_its_pod() {
-    let [mut job, _] = objects("m1", "v1");
-    job["metadata"]["annotations"] = json!({WAIT_FOR: "started"});
-    let mut shop = Shop::new();
-    shop.deploy(std::slice::from_ref(&job));
-    assert_eq!(shop.phases(), "1 Progressing");
-    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "migrate-1", "controller": true,
-        "uid": shop.0.get("jobs", "migrate-1")["metadata"]["uid"]});
-    let mut pod = shop.0.get("jobs", "migrate-1")["spec"]["template"].clone();
-    (pod["metadata"]["name"], pod["metadata"]["ownerReferences"]) = (json!("p"), json!([owner]));
-    shop.0.put("pods", pod);
-    shop.wait(0);
-    assert_eq!(shop.phases(), "1 Observing");
-    shop.0.delete("pods", "p");
-    shop.deploy_spec(json!({"objects": [job], "rollbackTo": 1}));
-    shop.wait(60);
-    assert!(
-        shop.status().revisions[1]
-            .message
-            .as_ref()
-            .unwrap()
-            .contains("a rollback starts no Job")
-    );
-    assert!(
-        shop.ready()
-            .starts_with("False: Job/migrate-1: has no ready pod"),
-        "{}",
-        shop.ready()
-    );
-    shop.deploy(&[]);
+fn nothing_changes_while_a_job_of_an_earlier_revision_runs() {
+    for stops_jobs in [false, true] {
+        let mut shop = Shop::migrated();
+        shop.deploy(&objects("m2", "v2"));
+        shop.start("migrate-2");
+
+        let next = [deployment("other", "v3", ""), config("settings", "3")];
+        shop.deploy(&next);
+        assert_eq!(shop.images(), "web:v1");
+        assert_eq!(shop.0.names("configmaps"), "");
+        assert!(shop.ready().ends_with("--stop-jobs"), "{}", shop.ready());
+
+        if stops_jobs {
+            shop.deploy_spec(json!({"objects": next, "stopJobs": true}));
+        } else {
+            shop.finish("migrate-2", "Complete");
+        }
+        assert_eq!(shop.images(), "other:v3");
+        assert_eq!(shop.0.names("jobs"), "");
+    }
+}
+
+#[test]
+fn rollback_deletes_a_job_that_has_not_started() {
+    let mut shop = Shop::migrated();
+    shop.deploy(&objects("m2", "v2"));
+
+    shop.wait(300);
+
+    assert_eq!(shop.phases(), "1 Succeeded, 2 RolledBack");
     assert_eq!(shop.0.names("jobs"), "");
+}
+
+#[test]
+fn worker_job_is_replaced_by_a_deployment_and_returns_in_a_rollback() {
+    let spec = json!({"template": template("old", "v1")});
+    let mut worker = object("batch/v1", "Job", "worker", spec);
+    worker["metadata"]["annotations"] = json!({"app.orlop.dev/wait-for": "started"});
+    let mut shop = Shop::new();
+    shop.deploy(&[worker]);
+    shop.start("worker-1");
+    shop.wait(60);
+    assert_eq!(shop.phases(), "1 Succeeded");
+
+    shop.deploy(&[deployment("worker", "v2", "")]);
+    assert_eq!(shop.images(), "worker:v2");
+    assert_eq!(shop.0.names("jobs"), "");
+    shop.0.delete("pods", "worker-1");
+
+    shop.crash("worker");
+    shop.start("worker-1");
+    assert_eq!(shop.phases(), "1 Succeeded, 2 RolledBack");
+    assert_eq!(shop.images(), "");
 }

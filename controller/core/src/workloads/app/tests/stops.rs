@@ -1,6 +1,6 @@
 //! Tests of stopped workloads.
 
-use api_typed::app::{WAIT_FOR, restart, stop};
+use api_typed::app::{restart, stop};
 
 use super::*;
 
@@ -27,13 +27,12 @@ fn crashes_of_a_dependent_do_not_undo_a_stop() {
 
 #[test]
 fn stopped_job_is_deleted_and_does_not_run_until_its_restart() {
-    let mut worker = object(
+    let worker = object(
         "batch/v1",
         "Job",
         "worker",
         json!({"template": template("worker", "v1")}),
     );
-    worker["metadata"]["annotations"] = json!({WAIT_FOR: "started"});
     let mut shop = Shop::new();
     shop.deploy(std::slice::from_ref(&worker));
     assert_eq!(shop.0.names("jobs"), "worker-1");
@@ -47,26 +46,4 @@ fn stopped_job_is_deleted_and_does_not_run_until_its_restart() {
     restart(&mut worker, "now");
     shop.deploy(&[worker]);
     assert_eq!(shop.0.names("jobs"), "worker-3");
-}
-
-#[test]
-fn worker_gets_time_to_start_beside_a_stopped_server_but_fails_no_revision() {
-    let db = deployment("db", "v1", "");
-    let mut worker = object(
-        "batch/v1",
-        "Job",
-        "worker",
-        json!({"template": template("worker", "v1")}),
-    );
-    worker["metadata"]["annotations"] = json!({WAIT_FOR: "started"});
-    let mut shop = Shop::with(std::slice::from_ref(&db));
-
-    shop.deploy_spec(
-        json!({"objects": [stopped(db), worker], "rollout": {"observationSeconds": 1}}),
-    );
-    shop.wait(59);
-    assert_eq!(shop.phases(), "1 Succeeded, 2 Observing");
-
-    shop.wait(1);
-    assert_eq!(shop.phases(), "1 Succeeded, 2 Succeeded");
 }
