@@ -121,20 +121,11 @@ fn rolling_out(app: &App, status: &AppStatus, last: &Revision, now: Timestamp) -
             .max()
             .flatten();
         let message = format!("is rolling out revision {number}");
-        let has_job = status
-            .workloads
-            .iter()
-            .any(|workload| workload.kind == "Job" && workload.state == WorkloadState::Progressing);
-        let seconds = if has_job {
-            policy.job_deadline_seconds()
-        } else {
-            policy.progress_deadline_seconds
-        };
         (
             "Progressing",
             message,
             started.max(last.started_at.as_ref()),
-            seconds,
+            policy.progress_deadline_seconds,
         )
     };
     let limit = SignedDuration::from_secs(seconds.into()) + CONTROLLER_DELAY;
@@ -165,6 +156,9 @@ pub fn failed(id: ObjectId, status: &AppStatus, revision: &Revision) -> Finding 
         }
         Phase::RollingBack => format!("is being rolled back to revision {target}"),
         Phase::RolledBack => format!("was rolled back to revision {target}"),
+        _ if target == number && revision.stopped_for.is_some() => {
+            "was stopped with its new image".to_owned()
+        }
         _ if target == number => "was not rolled back".to_owned(),
         _ => format!("could not be rolled back to revision {target}"),
     };

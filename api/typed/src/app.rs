@@ -2,6 +2,8 @@
 
 mod exits;
 pub mod follow;
+mod images;
+mod kept_workloads;
 mod lifecycle;
 mod locations;
 mod objects;
@@ -29,6 +31,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::exits::{BY_EXIT, MAY_COMPLETE, has_exited, is_stopped_by_exit};
+pub use self::images::{
+    KeptImage, ROLLBACK, RollbackPolicy, StartedImage, StartedImages, StayingImage,
+    VolumeTakenOver, Writer, Writers, staying_images,
+};
 pub use self::lifecycle::{RESTARTED_AT, RUN, STOPPED, is_stopped, restart, stop};
 pub use self::locations::{Location, overlap, stops_first, written_locations, written_mounts};
 pub use self::objects::{
@@ -36,7 +42,7 @@ pub use self::objects::{
     keep_live_fields, owning_app, template_owner,
 };
 pub use self::provenance::{CHANGED_BY, Commit, PROVENANCE, Provenance};
-pub use self::running::{KeptService, LostRevision, refers_to};
+pub use self::running::LostRevision;
 pub use self::settings::SETTINGS_CAUSE;
 pub use self::start_order::{Dependency, SpecError, StartCondition, Workload, format_dependencies};
 pub use self::tasks::{runs_of, skip_after_rollback};
@@ -79,8 +85,8 @@ pub const MAX_REVISIONS: usize = 10;
 /// Condition: the revision that `spec` describes is rolled out, and all its workloads are ready.
 pub const READY: &str = "Ready";
 
-/// Seconds for which a Job may run with [`RolloutPolicy::adaptive_deadline`].
-const JOB_DEADLINE_SECONDS: u32 = 3600;
+/// Maximum of [`RolloutPolicy::progress_deadline_seconds`].
+const MAX_DEADLINE_SECONDS: u32 = 86_400;
 
 /// Desired state of the application. Each change is a revision.
 #[derive(Clone, CustomResource, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
@@ -132,14 +138,13 @@ pub struct AppSpec {
 pub struct RolloutPolicy {
     /// Whether a failed revision is replaced by the last successful one. Defaults to true.
     pub auto_rollback: bool,
-    /// Time within which a workload must be ready after it was applied. Defaults to 300.
-    #[schemars(range(min = 1, max = 86_400))]
+    /// Time within which a workload must be ready, or a Job complete, after it was applied. Defaults to 300.
+    #[schemars(range(min = 1, max = MAX_DEADLINE_SECONDS))]
     pub progress_deadline_seconds: u32,
     /// Time for which a ready revision is observed for crashes and errors at the gateway. Defaults to 60.
     #[schemars(range(max = 86_400))]
     pub observation_seconds: u32,
-    /// Whether the deadline depends on the workload: one with a route gets a multiple of its usual start time if that is
-    /// less, and a Job that is running gets an hour if that is more.
+    /// Has no effect. Earlier versions of Orlop set it, so it is part of the digests of their revisions.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub adaptive_deadline: bool,
 }
@@ -155,18 +160,6 @@ impl Default for RolloutPolicy {
     }
 }
 
-impl RolloutPolicy {
-    /// Returns the seconds within which a Job that is running must complete.
-    pub fn job_deadline_seconds(&self) -> u32 {
-        let least = if self.adaptive_deadline {
-            JOB_DEADLINE_SECONDS
-        } else {
-            0
-        };
-        self.progress_deadline_seconds.max(least)
-    }
-}
-
 /// Status of an [`App`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -175,9 +168,12 @@ pub struct AppStatus {
     pub observed_generation: i64,
     /// Revision that the objects converge to. After an automatic rollback it is not the last one.
     pub target_revision: i64,
-    /// Services that an automatic rollback has left at a later revision than the target.
+    /// Images that an automatic rollback has left in place of the images of the target revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub kept: Vec<KeptService>,
+    pub kept: Vec<KeptImage>,
+    /// Last image that has started on each volume.
+    #[serde(skip_serializing_if = "StartedImages::is_empty")]
+    pub started_images: StartedImages,
     /// Phase of the last revision.
     pub phase: Option<Phase>,
     /// Kept revisions, the oldest first.
@@ -240,10 +236,8 @@ pub struct Revision {
     pub ready_at: Option<Time>,
     /// When it failed, and the rollback began.
     pub failed_at: Option<Time>,
-    /// Services that have started with their volumes in this revision, unless it has succeeded. They may have converted
-    /// their files, so an automatic rollback does not return them to an earlier one.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub started_with_data: Vec<String>,
+    /// Service whose new image prevents a rollback, or does not work after the rollback.
+    pub stopped_for: Option<String>,
 }
 
 /// Phase of a revision.
@@ -260,7 +254,7 @@ pub enum Phase {
     RollingBack,
     /// Failed; the last successful revision is ready again.
     RolledBack,
-    /// Failed, and not replaced: there was no revision to return to, or the rollback has failed too.
+    /// Failed, and not replaced: there was no revision to return to, an image had to stay, or the rollback has failed too.
     Failed,
     /// Replaced by a newer revision before it had succeeded or failed.
     Superseded,
@@ -291,10 +285,8 @@ pub struct WorkloadStatus {
     /// Whether the revision does not change the workload, and it was unhealthy before. It cannot fail the revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub was_unhealthy: bool,
-    /// Since when the workloads that it uses are ready. Until then, its exits are no crashes.
+    /// Since when its dependencies are ready. Until then, its exits are no crashes.
     pub dependencies_ready_at: Option<Time>,
-    /// Seconds that its pods usually take from their start until they are ready, if it has a route.
-    pub start_seconds: Option<u32>,
     /// While the target revision is not applied to it: the [`entry_digest`] that it has instead; empty if it does not exist.
     pub applied_digest: Option<String>,
 }
@@ -369,6 +361,26 @@ impl AppSpec {
     /// Returns the digest that identifies the content of a revision.
     pub fn digest(&self) -> String {
         digest(&serde_json::json!(self))
+    }
+
+    /// Returns the longest deadline of a workload, in seconds. A workload without the field
+    /// `progressDeadlineSeconds` or `activeDeadlineSeconds` has the default deadline.
+    pub fn declared_deadline(&self) -> u32 {
+        let default = RolloutPolicy::default().progress_deadline_seconds;
+        let mut longest = None;
+        for entry in &self.objects {
+            let field = match ObjectId::of(entry).workload_kind() {
+                Some(WorkloadKind::Job) => "activeDeadlineSeconds",
+                Some(_) => "progressDeadlineSeconds",
+                None => continue,
+            };
+            let seconds = match entry["spec"][field].as_u64() {
+                Some(seconds) => u32::try_from(seconds).unwrap_or(u32::MAX),
+                None => default,
+            };
+            longest = longest.max(Some(seconds));
+        }
+        longest.unwrap_or(default).clamp(1, MAX_DEADLINE_SECONDS)
     }
 }
 

@@ -94,7 +94,7 @@ pub async fn draft(
             .collect();
         let (mut spec, secrets) = objects.clone().into_spec(&name, &state.hash_key, pinned);
         spec.recreate_writers();
-        spec.rollout.adaptive_deadline = true;
+        spec.rollout.progress_deadline_seconds = spec.declared_deadline();
         Draft {
             spec,
             secrets,

@@ -104,7 +104,8 @@ mod tests {
                 ..Current::default()
             },
             &change,
-        );
+        )
+        .unwrap();
         plan.steps.insert(
             0,
             Step::new(
@@ -123,7 +124,8 @@ mod tests {
     #[test]
     fn retry_is_in_the_heading_and_warnings_are_last() {
         let retry = Change::Retry(AppSpec::default());
-        let mut plan = compose_core::plan("shop", "shop", None, &Current::default(), &retry);
+        let mut plan =
+            compose_core::plan("shop", "shop", None, &Current::default(), &retry).unwrap();
         plan.warnings.push("a remark".to_owned());
         let expected = [
             "No changes for shop, but what has failed is tried again",

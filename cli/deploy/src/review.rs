@@ -36,7 +36,7 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
         None => Current::default(),
     };
 
-    let mut plan = compose_core::plan(&target.namespace, &target.name, app, &current, &change);
+    let mut plan = compose_core::plan(&target.namespace, &target.name, app, &current, &change)?;
     plan.steps.splice(..0, draft.pending.iter().cloned());
     if let Some(review) = &deployment.review {
         plan.cluster = Some(review.cluster.clone());

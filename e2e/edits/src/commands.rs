@@ -96,7 +96,7 @@ pub fn plan(cluster: &Cluster, change: &Change) -> Result<Plan> {
     };
     Ok(compose_core::plan(
         NAMESPACE, NAMESPACE, app, &current, change,
-    ))
+    )?)
 }
 
 /// Returns the last successful revision whose content is not that of the App, and the content that returns to it.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use api::component::shared_claims::writable_mounts;
 use api::json::fields::{items, text};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{AppSpec, ObjectId, WorkloadKind, pod_template};
@@ -22,7 +23,10 @@ const SYSTEM_PATHS: [&str; 8] = [
 ];
 
 /// Place of files that outlive a pod.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, derive_more::Display)]
+#[derive(
+    Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, derive_more::Display,
+)]
+#[serde(rename_all = "camelCase")]
 pub enum Location {
     /// Claim with this name.
     #[display("the volume {_0}")]
@@ -59,6 +63,11 @@ impl Location {
         (!is_system).then(|| Self::Host(path.to_owned()))
     }
 
+    /// Returns the claim of the first replica of a StatefulSet, which stands for all replicas.
+    pub(super) fn of_claim_template(template: &str, stateful_set: &str) -> Self {
+        Self::Claim(format!("{template}-{stateful_set}-0"))
+    }
+
     /// Returns whether both have files in common.
     pub fn overlaps(&self, other: &Self) -> bool {
         match (self, other) {
@@ -85,11 +94,10 @@ pub fn written_mounts(object: &Value) -> BTreeMap<&str, (Location, &str)> {
             .iter()
             .any(|claim| claim["metadata"]["name"] == *name)
         {
-            return Some(Location::Claim(format!(
-                "{}-{}-0",
+            return Some(Location::of_claim_template(
                 text(name),
-                text(&object["metadata"]["name"])
-            )));
+                text(&object["metadata"]["name"]),
+            ));
         }
         items(&pod["volumes"])
             .iter()

@@ -1,24 +1,13 @@
 //! What an App runs. After a failure, and during a rollout, that is not its `spec`.
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    App, AppSpec, AppStatus, DEPENDS_ON, ObjectId, Revision, STOPPED, VARIABLES_PREFIX, Workload,
-    entry_digest, stop, template_owner,
+    App, AppSpec, AppStatus, KeptImage, ObjectId, Revision, STOPPED, Workload, entry_digest,
+    pod_template_mut, stop,
 };
 use crate::object::Object as _;
-
-/// Service that an automatic rollback has left at a later revision than its target.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(default)]
-pub struct KeptService {
-    /// Name of the service.
-    pub service: String,
-    /// Revision whose workload it has.
-    pub revision: i64,
-}
 
 /// Revision whose content is unknown.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -40,7 +29,8 @@ impl App {
         stored: Stored,
     ) -> Result<AppSpec, LostRevision> {
         let content = |revision: &Revision| {
-            let verified = stored(&revision.name).and_then(|it| revision.verified_spec_of(it));
+            let verified =
+                stored(&revision.name).and_then(|stored| revision.verified_spec_of(stored));
             verified.or_else(|| (revision.digest == self.spec.digest()).then(|| self.spec.clone()))
         };
         status
@@ -49,21 +39,25 @@ impl App {
             .ok_or(LostRevision(number))
     }
 
-    /// Returns the content of the target revision, with the workloads that a rollback has kept.
+    /// Returns the content of the target revision, with the images that a rollback has kept.
     ///
     /// # Errors
     /// If the content of one of these revisions is unknown.
     pub fn target_spec(&self, status: &AppStatus, stored: Stored) -> Result<AppSpec, LostRevision> {
         let mut spec = self.content(status, status.target_revision, stored)?;
-        for KeptService { service, revision } in &status.kept {
-            spec.keep(service, &self.content(status, *revision, stored)?);
+        for kept in &status.kept {
+            if kept.is_whole_workload() {
+                spec.keep_workload(&kept.service, &self.content(status, kept.revision, stored)?);
+            } else {
+                spec.keep_image(kept);
+            }
         }
 
         // A stop is the user's word, also if its revision fails.
         for entry in &mut spec.objects {
             let latest = self.spec.entry(&ObjectId::of(entry));
             if let Some(cause) =
-                latest.and_then(|it| it["metadata"]["annotations"][STOPPED].as_str())
+                latest.and_then(|entry| entry["metadata"]["annotations"][STOPPED].as_str())
             {
                 stop(entry, cause);
             }
@@ -87,7 +81,7 @@ impl App {
                 ..AppSpec::default()
             });
         };
-        let named = |name: &str| stored.iter().find(|it| it.name() == name);
+        let named = |name: &str| stored.iter().find(|revision| revision.name() == name);
         let mut spec = self.target_spec(status, &named)?;
 
         // Only the status decides which entry is taken, so the ControllerRevisions need no verification.
@@ -97,7 +91,7 @@ impl App {
             .rev()
             .filter_map(|revision| named(&revision.name));
         let earlier = contents
-            .filter_map(|it| it.data.0["objects"].as_array())
+            .filter_map(|revision| revision.data.0["objects"].as_array())
             .flatten();
 
         for workload in &status.workloads {
@@ -107,9 +101,9 @@ impl App {
             let id = ObjectId::new("apps", &workload.kind, &workload.name);
             let entry = earlier
                 .clone()
-                .find(|it| ObjectId::of(it) == id && entry_digest(it) == *applied);
+                .find(|entry| ObjectId::of(entry) == id && entry_digest(entry) == *applied);
             if entry.is_some() || applied.is_empty() {
-                spec.objects.retain(|it| ObjectId::of(it) != id);
+                spec.objects.retain(|entry| ObjectId::of(entry) != id);
                 spec.objects.extend(entry.cloned());
             }
         }
@@ -118,10 +112,14 @@ impl App {
             let is_unapplied = status
                 .workloads
                 .iter()
-                .any(|it| it.kind == id.kind && it.name == id.name);
+                .any(|workload| workload.kind == id.kind && workload.name == id.name);
             if spec.entry(id).is_none() && !is_unapplied {
-                spec.objects
-                    .extend(earlier.clone().find(|it| ObjectId::of(it) == *id).cloned());
+                spec.objects.extend(
+                    earlier
+                        .clone()
+                        .find(|entry| ObjectId::of(entry) == *id)
+                        .cloned(),
+                );
             }
         }
         Ok(spec)
@@ -136,69 +134,33 @@ impl AppSpec {
             .find(|entry| entry["metadata"]["name"] == *id.name && ObjectId::of(entry) == *id)
     }
 
-    /// Replaces the workload of a service by that of a `later` revision, with the objects that only it refers to.
-    fn keep(&mut self, service: &str, later: &Self) {
-        let is_own = |entry: &Value| Workload::service_of(entry) == Some(service);
-        let Some(kept) = later.objects.iter().find(|entry| is_own(entry)) else {
-            return;
-        };
-        let Some(entry) = self.objects.iter_mut().find(|entry| is_own(entry)) else {
-            return;
-        };
-
-        // The later dependencies may not exist in this revision.
-        let dependencies = entry["metadata"]["annotations"].get(DEPENDS_ON).cloned();
-        entry.clone_from(kept);
-        if let Some(annotations) = entry
-            .pointer_mut("/metadata/annotations")
-            .and_then(Value::as_object_mut)
-        {
-            annotations.remove(DEPENDS_ON);
-            annotations.extend(dependencies.map(|value| (DEPENDS_ON.to_owned(), value)));
-        }
-
-        for object in &later.objects {
-            let id = ObjectId::of(object);
-            let is_used_by = |entry: &Value| {
-                refers_to(&template_owner(entry)["spec"]["template"]["spec"], &id.name)
-            };
-            let is_input = id.is_claim()
-                || ["ConfigMap", "Secret", "ServiceAccount"]
-                    .iter()
-                    .any(|it| id.is("", it));
-            let is_shared = || {
-                self.objects
-                    .iter()
-                    .any(|other| !is_own(other) && is_used_by(other))
-            };
-            if is_input && is_used_by(kept) && (self.entry(&id).is_none() || !is_shared()) {
-                self.objects.retain(|other| ObjectId::of(other) != id);
-                self.objects.push(object.clone());
+    /// Gives a container the image that a rollback leaves in place.
+    pub fn keep_image(&mut self, kept: &KeptImage) {
+        for entry in &mut self.objects {
+            if Workload::service_of(entry) == Some(kept.service.as_str())
+                && !ObjectId::of(entry).is_job()
+                && let Some(template) = pod_template_mut(entry)
+            {
+                set_image(template, &kept.container, &kept.image);
             }
         }
-
-        self.secrets.extend(
-            later
-                .secrets
-                .iter()
-                .filter(|name| !name.starts_with(VARIABLES_PREFIX))
-                .cloned(),
-        );
-        self.secrets.sort();
-        self.secrets.dedup();
     }
 }
 
-/// Returns whether a part of an object has a reference with this name.
-pub fn refers_to(value: &Value, name: &str) -> bool {
-    match value {
-        Value::Object(fields) => {
-            ["name", "claimName", "secretName", "serviceAccountName"]
-                .iter()
-                .any(|field| value[field] == name)
-                || fields.values().any(|field| refers_to(field, name))
+/// Sets the image of a container in a pod template. Init containers with the same image get the
+/// image too, because they work on the same files.
+fn set_image(template: &mut Value, name: &str, image: &str) {
+    let mut replaced = None;
+    for list in ["/spec/containers", "/spec/initContainers"] {
+        let of_main_container = replaced.clone();
+        let containers = template.pointer_mut(list).and_then(Value::as_array_mut);
+        for container in containers.into_iter().flatten() {
+            let is_named = container["name"] == name;
+            if let Some(field) = container.get_mut("image")
+                && (is_named || of_main_container.as_ref() == Some(&*field))
+            {
+                replaced = Some(std::mem::replace(field, image.into()));
+            }
         }
-        Value::Array(items) => items.iter().any(|item| refers_to(item, name)),
-        _ => false,
     }
 }

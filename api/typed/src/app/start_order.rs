@@ -6,6 +6,7 @@ use std::ops::Deref;
 use api::json::fields::{items, text};
 use serde_json::Value;
 
+use super::images::{ROLLBACK, RollbackPolicy};
 use super::objects::{ObjectId, WorkloadKind};
 use super::{AppObjects, AppSpec, DATA_FROM, DEPENDS_ON, PodOwner, SERVICE_LABEL};
 
@@ -42,8 +43,7 @@ pub struct Workload<'a> {
     pub kind: WorkloadKind,
     /// Workloads that it is applied after.
     pub dependencies: Vec<Dependency>,
-    /// Positions of the workloads that it may connect to: its dependencies and theirs. If it declares none, and is no
-    /// database itself, all databases.
+    /// Positions of its direct and indirect dependencies.
     pub uses: BTreeSet<usize>,
     /// Whether a route of the App sends requests to it.
     pub has_route: bool,
@@ -86,6 +86,9 @@ pub enum SpecError {
     /// [`DEPENDS_ON`] waits for the completion of a workload that is no Job.
     #[error("{0} waits until {1:?} has completed, but only a Job completes; use {1}=healthy")]
     NeverCompletes(ObjectId, String),
+    /// [`ROLLBACK`] has an unknown value.
+    #[error("{0} has the annotation {ROLLBACK} with the value {1:?}; use always or never")]
+    InvalidRollback(ObjectId, String),
     /// Names of a cycle, the first one twice.
     #[error("the dependencies form a cycle: {}", .0.join(" -> "))]
     Cycle(Vec<String>),
@@ -102,11 +105,6 @@ impl<'a> Deref for Workload<'a> {
 }
 
 impl Workload<'_> {
-    /// Returns whether it keeps data for other workloads: it writes files, keeps running, and has no route.
-    pub fn is_database(&self) -> bool {
-        !self.locations.is_empty() && !self.has_route && self.kind != WorkloadKind::Job
-    }
-
     /// Returns the containers of its template, without init containers.
     pub fn containers(&self) -> &[Value] {
         items(&self.entry["spec"]["template"]["spec"]["containers"])
@@ -162,7 +160,18 @@ impl AppSpec {
                 return Err(SpecError::Duplicate(id));
             }
         }
-        self.workloads().map(drop)
+
+        for workload in self.workloads()? {
+            if let Some(value) = workload.annotation(ROLLBACK)
+                && RollbackPolicy::parse(value).is_none()
+            {
+                return Err(SpecError::InvalidRollback(
+                    workload.id.clone(),
+                    value.to_owned(),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the workloads, each after those that it depends on.
@@ -261,36 +270,15 @@ impl<'a> AppObjects<'a> {
 
 /// Sets [`Workload::uses`] of workloads that are sorted.
 fn add_uses(workloads: &mut [Workload<'_>]) {
-    let mut all: Vec<BTreeSet<usize>> = Vec::new();
-    for workload in &*workloads {
-        let direct = workload
-            .dependencies
-            .iter()
-            .map(|dependency| dependency.position);
-        let indirect = direct
-            .clone()
-            .filter_map(|position| all.get(position))
-            .flatten()
-            .copied();
-        all.push(direct.chain(indirect).collect());
-    }
-
-    let databases: Vec<usize> = workloads
-        .iter()
-        .enumerate()
-        .filter(|(_, it)| it.is_database())
-        .map(|(position, _)| position)
-        .collect();
-    for (position, (workload, declared)) in workloads.iter_mut().zip(&all).enumerate() {
-        let is_independent = |other: &usize| {
-            all.get(*other)
-                .is_some_and(|uses| !uses.contains(&position))
-        };
-        workload.uses = if declared.is_empty() && !workload.is_database() {
-            databases.iter().copied().filter(is_independent).collect()
-        } else {
-            declared.clone()
-        };
+    let mut earlier: Vec<BTreeSet<usize>> = Vec::new();
+    for workload in workloads {
+        for dependency in &workload.dependencies {
+            workload.uses.insert(dependency.position);
+            workload
+                .uses
+                .extend(earlier.get(dependency.position).into_iter().flatten());
+        }
+        earlier.push(workload.uses.clone());
     }
 }
 

@@ -1,6 +1,29 @@
 //! Summaries of the status of an App, for `rollout`, `status`, `why` and `plan`.
 
-use super::{AppStatus, KeptService, Phase, WorkloadState};
+use super::{App, AppStatus, Phase, WorkloadState};
+use crate::object::Object as _;
+
+impl App {
+    /// Returns the command that returns images and data together.
+    pub fn undo_with_data_command(&self) -> String {
+        format!(
+            "orlop rollout undo app/{} -n {} --with-data",
+            self.name(),
+            self.namespace()
+        )
+    }
+
+    /// Returns [`Self::undo_with_data_command`] if the last revision has failed, and an image that
+    /// stays prevents a working rollback.
+    pub fn way_back(&self) -> Option<String> {
+        let last = self.status.as_ref()?.revisions.last()?;
+        if last.phase == Phase::Failed && last.stopped_for.is_some() {
+            Some(self.undo_with_data_command())
+        } else {
+            None
+        }
+    }
+}
 
 impl AppStatus {
     /// Returns what has become of the last revision, if it has failed: `revision 3 has failed (Crashed): …`.
@@ -34,11 +57,12 @@ impl AppStatus {
         ))
     }
 
-    /// Returns a sentence for each service that an automatic rollback has left alone.
+    /// Returns a sentence for each image that an automatic rollback has left in place.
     pub fn kept_services(&self) -> impl Iterator<Item = String> {
-        self.kept.iter().map(|KeptService { service, revision }| {
+        self.kept.iter().map(|kept| {
             format!(
-                "{service} stays at revision {revision}, because it has started with its data there"
+                "{} keeps the image of revision {}, which may have converted its data",
+                kept.service, kept.revision
             )
         })
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::quantity::Quantity;
+use api_typed::app::RollbackPolicy;
 use api_typed::replication::{FAILOVER_AUTOMATIC, FAILOVER_MANUAL};
 use compose_model::{Service, Value};
 use formats::units::parse_compose_duration;
@@ -123,6 +124,7 @@ pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExte
             "port",
             "publishOnAllNodes",
             "renewAnonVolumes",
+            "rollback",
             "schedule",
             "timeZone",
         ],
@@ -154,6 +156,12 @@ pub(crate) fn of_service(cx: &mut Context<'_>, service: &Service) -> ServiceExte
         }) == Some(true),
         schedule: schedule(cx, &key),
     }
+}
+
+/// Returns what an automatic rollback does with the image of a service.
+pub(crate) fn rollback(cx: &mut Context<'_>, service: &Service) -> Option<RollbackPolicy> {
+    let key = Key::of(service).at(EXTENSION).at("rollback");
+    scalar(cx, &key, "always or never", RollbackPolicy::parse)
 }
 
 /// Returns whether a newer image for the tag of a service is deployed, or `None` if the tag is not followed.

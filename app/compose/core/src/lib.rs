@@ -56,7 +56,7 @@ pub use one_service::service_requirements;
 pub use outputs::{
     Build, BuildSecret, MountSource, PACKED_FILE, PullPolicy, Refused, Requirements, Translation,
 };
-pub use plan::{Current, plan, summary};
+pub use plan::{Current, is_downgrade, plan, summary};
 pub use replicas::{replica_remarks, replicate_by_default};
 pub use secret::HashedSecret;
 pub use selection::Selected;

@@ -2,6 +2,7 @@
 
 mod data;
 mod fields;
+mod images;
 mod summary;
 mod tasks;
 #[cfg(test)]
@@ -10,14 +11,15 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::app::{
-    App, AppSpec, JobRuns, ObjectId, Phase, SERVICE_LABEL, Workload, WorkloadKind, is_stopped,
-    overlap, stops_first,
+    App, AppObjects, AppSpec, JobRuns, ObjectId, Phase, SERVICE_LABEL, SpecError, Workload,
+    WorkloadKind, is_stopped, overlap, stops_first,
 };
 use api_typed::object::Object as _;
 use command_plan::{Action, Impact, Object, Plan, Step};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::Value;
 
+pub use self::images::is_downgrade;
 pub use self::summary::summary;
 use crate::change::Change;
 use crate::variables::Variables;
@@ -52,16 +54,19 @@ struct Comparison<'a> {
 }
 
 /// Returns the plan for a change of the App `name`, without the steps for images. `app` is the App in the cluster.
+///
+/// # Errors
+/// If an entry of either side cannot be read.
 pub fn plan(
     namespace: &str,
     name: &str,
     app: Option<&App>,
     current: &Current,
     change: &Change,
-) -> Plan {
+) -> Result<Plan, SpecError> {
     let mut plan = Plan::default();
     let Some(spec) = change.spec() else {
-        return plan;
+        return Ok(plan);
     };
 
     let own = Object::new("App", namespace, name);
@@ -78,10 +83,10 @@ pub fn plan(
     let runs = status.map_or(&[][..], |status| &status.jobs);
     let next = spec;
     let running = &current.applied;
-    let old = running.unordered_workloads();
-    let new = next
-        .workloads()
-        .unwrap_or_else(|_| next.unordered_workloads());
+    let old_objects = AppObjects::parse(running)?;
+    let new_objects = AppObjects::parse(next)?;
+    let old = old_objects.workloads();
+    let new = new_objects.workloads();
 
     let rolling_out = status.filter(|it| {
         it.phase.is_some_and(Phase::is_rolling_out) && it.fallback(it.target_revision).is_some()
@@ -114,6 +119,8 @@ pub fn plan(
     comparison.add_objects(&mut plan);
     comparison.add_running_jobs(&mut plan);
     data::add_losses(&comparison, &mut plan);
+    images::add_downgrades(&comparison, app, &old_objects, &new_objects, &mut plan);
+    images::add_staying(&comparison, app, &old_objects, &new_objects, &mut plan);
     if plan.steps.is_empty()
         && Variables::secret_name(&current.applied) != Variables::secret_name(spec)
     {
@@ -141,7 +148,7 @@ pub fn plan(
             ..step
         });
     }
-    plan
+    Ok(plan)
 }
 
 // === impl Comparison ===

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use api_typed::app::{
-    DEPENDS_ON, MAY_COMPLETE, RolloutPolicy, START_PERIOD, StartCondition, format_dependencies,
+    DEPENDS_ON, MAY_COMPLETE, ROLLBACK, RollbackPolicy, RolloutPolicy, START_PERIOD,
+    StartCondition, format_dependencies,
 };
 use compose_model::{Condition, UpdateConfig};
 use oci::Digest;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use crate::anonymous;
 use crate::container::health::{self, Healthcheck};
 use crate::context::{Context, Key, seconds};
-use crate::extension::{ProjectExtension, Schedule};
+use crate::extension::{self, EXTENSION, ProjectExtension, Schedule};
 use crate::identity;
 use crate::lifecycle::RESTARTS_AFTER;
 use crate::names::service_label;
@@ -160,7 +161,7 @@ pub(crate) fn policy(
         progress_deadline_seconds: extension
             .progress_deadline
             .unwrap_or(policy.progress_deadline_seconds),
-        adaptive_deadline: extension.progress_deadline.is_none(),
+        adaptive_deadline: false,
         observation_seconds: extension
             .observation
             .or(monitor)
@@ -238,6 +239,7 @@ fn add_workload<'a>(
         .filter(|seconds| *seconds > 0 && !cx.options.plain);
     annotations.extend(start_period.map(|seconds| (START_PERIOD.to_owned(), seconds.to_string())));
 
+    annotations.extend(rollback(cx, workload).map(|value| (ROLLBACK.to_owned(), value.to_owned())));
     if workload.members.iter().any(|member| member.renews_volumes) {
         annotations.insert(RENEWS_VOLUMES.to_owned(), "true".to_owned());
     }
@@ -294,6 +296,30 @@ fn add_workload<'a>(
         json!({"metadata": {"labels": selector, "annotations": annotations}, "spec": spec});
     cx.add(&key, kind, &workload.name, object);
     is_replaced
+}
+
+/// Returns the value of [`ROLLBACK`], if the workload needs the annotation.
+fn rollback(cx: &mut Context<'_>, workload: &Workload<'_, '_>) -> Option<&'static str> {
+    let key = workload.key().at(EXTENSION).at("rollback");
+    let members = workload.members.iter();
+    let mut policies: Vec<_> = members
+        .map(|member| extension::rollback(cx, member.service))
+        .collect();
+    policies.dedup();
+    if policies.len() > 1 {
+        cx.refuse(&key, "must be the same for all services that share a pod");
+    }
+
+    let value = match policies.pop()?? {
+        RollbackPolicy::Always => "always",
+        RollbackPolicy::Never => "never",
+        RollbackPolicy::WithoutVolume => return None,
+    };
+    if matches!(workload.kind, Kind::Job { .. }) {
+        cx.warn(&key, "is ignored: a rollback runs no task");
+        return None;
+    }
+    Some(value)
 }
 
 /// Returns the `spec` of a CronJob whose Jobs have the `spec` `job`.

@@ -325,7 +325,8 @@ pub(super) async fn review(
     )
     .await?;
     let change = Change::Revision(patched.spec);
-    let mut plan = compose_core::plan(app.namespace(), app.name(), Some(&app), &current, &change);
+    let mut plan = compose_core::plan(app.namespace(), app.name(), Some(&app), &current, &change)
+        .or_else(|error| message(error.to_string()))?;
     plan.cluster = Some(session.cluster());
     plan.header()
         .iter()

@@ -4,7 +4,7 @@ use api_typed::app::{App, AppSpec};
 use api_typed::object::Object as _;
 use compose_core::{Change, HashedSecret};
 use explain_types::Risk;
-use kubectl::error::Result;
+use kubectl::error::{Result, message};
 
 use super::Prepared;
 use crate::session::Session;
@@ -28,7 +28,8 @@ pub async fn with_plan(
         Some(app),
         &current,
         &Change::Revision(next),
-    );
+    )
+    .or_else(|error| message(error.to_string()))?;
     plan.steps.clear();
     summary.extend(plan.lines());
     let risks = if plan.data_loss.is_empty() {

@@ -4,8 +4,10 @@
 //! A plan writes the status first, at the cached resourceVersion, and then what follows from it. So the next leader
 //! continues where this one has stopped.
 
+mod early_exits;
 mod exits;
 mod failed_pod;
+mod failure;
 mod history;
 mod jobs;
 mod kept;
@@ -15,7 +17,6 @@ mod orphans;
 mod phases;
 mod readiness;
 mod rollout;
-mod start_times;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -23,7 +24,7 @@ mod writers;
 
 use api::rbac::Rule;
 use api_typed::app::{
-    self, APP_LABEL, App, AppSpec, AppStatus, ObjectId, Phase, READY, WorkloadState, WorkloadStatus,
+    self, APP_LABEL, App, AppSpec, AppStatus, ObjectId, Phase, READY, WorkloadState,
 };
 use api_typed::condition;
 use api_typed::object::Object as _;
@@ -36,11 +37,10 @@ use k8s_openapi::api::apps::v1::{
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
-use self::history::{APPLY_FAILED, Failure};
+use self::failure::{APPLY_FAILED, Failure, RevisionError};
 use self::live::LiveObjects;
 use self::phases::Phases;
 use self::rollout::Rollout;
-use self::start_times::Starts;
 use self::view::{Stage, View};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
@@ -55,7 +55,6 @@ use crate::workloads::release_health::{CrashCounter, route_name};
 pub struct AppController {
     live: LiveObjects,
     crashes: CrashCounter,
-    starts: Starts,
     clock_steps: ClockSteps,
 }
 
@@ -113,16 +112,17 @@ impl Controller for AppController {
 
         // A revision that cannot be applied at all fails like one that does not become ready.
         let outcome = history::target_spec(cache, app, &status)
+            .map_err(RevisionError::from)
             .and_then(|spec| self.roll_out(cache, app, &spec, &mut status, cx, &mut plan))
-            .unwrap_or_else(|message| {
+            .unwrap_or_else(|error| {
+                let message = error.to_string();
                 status.workloads.clear();
                 let failure = Failure {
                     reason: APPLY_FAILED,
                     message: message.clone(),
-                    workload: None,
-                    pod: None,
+                    ..Failure::default()
                 };
-                history::fail(cache, app, &mut status, failure, cx.now);
+                failure::record(cache, app, &mut status, failure, cx.now);
                 Outcome {
                     writes: Vec::new(),
                     problem: Some(message),
@@ -185,9 +185,9 @@ impl AppController {
         status: &mut AppStatus,
         cx: &Context,
         plan: &mut Plan,
-    ) -> Result<Outcome, String> {
+    ) -> Result<Outcome, RevisionError> {
         // Read the objects of the App. If that needs live reads, continue when their results are there.
-        let workloads = spec.workloads().map_err(|error| error.to_string())?;
+        let workloads = spec.workloads()?;
         let ids = objects::relevant(spec, status)
             .into_iter()
             .chain(jobs::uncached(cache, app, status));
@@ -199,31 +199,32 @@ impl AppController {
         }
 
         let stage = Stage::of(status);
-        let target = status.target_revision;
-        let is_rollback = spec.rollback_to.is_some() || history::is_rolled_back(status);
-        let now = cx.now;
-        let reads = cx.live_reads;
-        let write_error = cx.failure.map(|it| it.message.as_str());
-        let starts = &self.starts;
         let digests = spec
             .objects
             .iter()
             .map(|entry| (ObjectId::of(entry), app::entry_digest(entry)))
             .collect();
-        let view = View {
+        let mut view = View {
             cache,
             app,
             spec,
             digests,
             live,
-            starts,
-            now,
-            reads,
-            write_error,
+            migrations: Vec::new(),
+            now: cx.now,
+            reads: cx.live_reads,
+            write_error: cx.failure.map(|failure| failure.message.as_str()),
             stage,
-            target,
-            is_rollback,
+            target: status.target_revision,
+            is_rollback: spec.rollback_to.is_some() || history::is_rolled_back(status),
         };
+
+        // If an image has started that must stay, the next reconcile continues with that image.
+        let live_workloads = kept::record(&view, status)?;
+        if stage == Stage::RollingBack && failure::revise_rollback(cache, app, status)? {
+            return Ok(Outcome::default());
+        }
+        view.migrations = kept::migrations(&view, status, &live_workloads);
 
         // Bring the status up to date, and advance the rollout.
         orphans::record_adoptions(&view, status);
@@ -231,18 +232,17 @@ impl AppController {
         jobs::record(&view, status);
 
         let mut rollout = Rollout::plan(&view, &workloads, status, plan);
-        kept::record(&view, &rollout.workloads, status, plan);
         let mut removed = objects::removed(&view, status, &rollout.replaced, plan);
-        orphans::replace_deletions(&view, &workloads, &mut removed, status, plan);
+        let obstacle = orphans::replace_deletions(&view, &workloads, &mut removed, status, plan);
         let phases = Phases {
             controller: self,
             view: &view,
             rollout: &rollout,
             removed: &removed,
+            obstacle: obstacle.as_deref(),
         };
-        let kept = status.kept.clone();
         let failure = phases.advance(status, plan);
-        let problem = rollout.problem(&view);
+        let problem = obstacle.clone().or_else(|| rollout.problem(&view));
         status.workloads = rollout
             .workloads
             .iter()
@@ -250,22 +250,19 @@ impl AppController {
             .collect();
 
         if let Some(failure) = failure {
-            let is_cause = |it: &&mut WorkloadStatus| {
-                failure.workload == Some(format!("{}/{}", it.kind, it.name))
-            };
-            status
-                .workloads
-                .iter_mut()
-                .filter(is_cause)
-                .for_each(|it| it.state = WorkloadState::Failed);
-            history::fail(cache, app, status, failure, cx.now);
+            for workload in &mut status.workloads {
+                if failure.workload == Some(format!("{}/{}", workload.kind, workload.name)) {
+                    workload.state = WorkloadState::Failed;
+                }
+            }
+            failure::record(cache, app, status, failure, cx.now);
             // The next reconcile applies the revision that it returns to.
             return Ok(Outcome {
                 writes: Vec::new(),
                 problem,
             });
         }
-        if stage == Stage::Stopped || status.kept != kept {
+        if stage == Stage::Stopped {
             return Ok(Outcome {
                 writes: Vec::new(),
                 problem,
@@ -315,8 +312,11 @@ fn deletions(
         .collect();
     deletions.extend(others.into_iter().filter_map(|(_, deletion)| deletion));
 
-    if status.phase.is_some_and(Phase::is_rolling_out) {
-        deletions.extend(start_times::restarts(view, &rollout.workloads, plan));
+    if matches!(
+        status.phase,
+        Some(Phase::Progressing | Phase::Observing | Phase::RollingBack)
+    ) {
+        deletions.extend(early_exits::restarts(view, &rollout.workloads, plan));
     }
     (routes, deletions)
 }

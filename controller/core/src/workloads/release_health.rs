@@ -78,8 +78,13 @@ pub enum RouteVerdict {
     /// Nothing is decided; the next check is due at this time. It can be shortly after the end of
     /// the observation.
     Observing(Timestamp),
-    /// The release has failed, with this message.
-    Failed(String),
+    /// The release has failed.
+    Failed {
+        /// Description of the errors.
+        message: String,
+        /// Route whose errors have risen. `None` if only the sum of all routes has risen.
+        route: Option<String>,
+    },
     /// The observation is over. The warning says what was not observed, or not confirmed, and must
     /// reach the user.
     Passed(Option<String>),
@@ -98,8 +103,11 @@ enum SummaryError {
 
 /// Description of a rise of errors that fails the release.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct ConfirmedRise(String);
+#[error("{message}")]
+struct ConfirmedRise {
+    message: String,
+    route: Option<String>,
+}
 
 /// Returns the name of an object in [`Release::routes`]. `None` if the gateway counts no requests
 /// for its kind.
@@ -157,7 +165,7 @@ pub fn check_routes(release: &Release, now: Timestamp, reads: &LiveReadResults) 
 
     let suspects = match find_suspects(&summary) {
         Ok(suspects) => suspects,
-        Err(rise) => return RouteVerdict::Failed(rise.to_string()),
+        Err(ConfirmedRise { message, route }) => return RouteVerdict::Failed { message, route },
     };
 
     // A rise that comes from one client counts only if the cluster's own probes confirm it.
@@ -244,7 +252,10 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Conf
         match error_rate::rise(counts) {
             Rise::None => {}
             Rise::SeveralClients(before, during) => {
-                return Err(ConfirmedRise(describe_rise(name, before, during)));
+                return Err(ConfirmedRise {
+                    message: describe_rise(name, before, during),
+                    route: Some(name.clone()),
+                });
             }
             Rise::OneClient => suspects.push((name, counts)),
         }
@@ -253,7 +264,10 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Conf
     // Errors can be too few on each route, and still have risen in total.
     match error_rate::rise(&sum) {
         Rise::SeveralClients(before, during) => {
-            return Err(ConfirmedRise(describe_rise("its routes", before, during)));
+            return Err(ConfirmedRise {
+                message: describe_rise("its routes", before, during),
+                route: None,
+            });
         }
         Rise::OneClient if suspects.is_empty() => {
             suspects.extend(
@@ -275,11 +289,15 @@ fn find_suspects(summary: &Summary) -> Result<Vec<(&String, &RouteCounts)>, Conf
 
     let rise = describe_rise(name, counts.before.total(), counts.during.total());
     let probes = counts.during.probes;
-    Err(ConfirmedRise(format!(
+    let message = format!(
         "{rise}; {} of {} requests of the cluster itself failed too",
         probes.errors,
         probes.requests()
-    )))
+    );
+    Err(ConfirmedRise {
+        message,
+        route: Some((*name).clone()),
+    })
 }
 
 fn describe_rise(subject: &str, before: Tally, during: Tally) -> String {

@@ -32,7 +32,7 @@ pub fn explain(cx: &Context<'_>, app: &App) -> ExplainResult {
     let target = status.target_revision;
     let mut findings = Vec::new();
     if main.verdict == Verdict::Broken && phase.has_failed() {
-        main = with_remedy(main.because(failed_job(cx, app, status)), status);
+        main = with_remedy(main.because(failed_job(cx, app, status)), app, status);
         if status
             .revisions
             .last()
@@ -182,9 +182,14 @@ fn failed_job(cx: &Context<'_>, app: &App, status: &AppStatus) -> Vec<Finding> {
     causes
 }
 
-fn with_remedy(finding: Finding, status: &AppStatus) -> Finding {
+fn with_remedy(finding: Finding, app: &App, status: &AppStatus) -> Finding {
     let finding = finding.advice("remove the cause in the project, and run orlop deploy again");
-    // An undo would also return the services that the rollback has left alone because of their data.
+    if let Some(command) = app.way_back() {
+        let fix = Fix::guess("return to the image and the data from before the release");
+        return finding.fix(fix.command(command).risk(Risk::DeletesData));
+    }
+
+    // An undo would also return the images that the rollback has left in place.
     let earlier = status
         .revisions
         .last()

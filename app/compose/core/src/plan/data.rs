@@ -1,6 +1,6 @@
 //! Data that an application has, and will not have after a deployment.
 
-use api_typed::app::{AppSpec, Location, ObjectId, Workload, WorkloadKind, is_stopped, overlap};
+use api_typed::app::{AppSpec, Location, ObjectId, Workload, WorkloadKind, is_stopped};
 use api_typed::app::{template_owner, written_mounts};
 use api_typed::container_options::anonymous_data_mounts;
 use command_plan::{Impact, Object, Plan};
@@ -92,14 +92,6 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
             add(comparison.object(&old.id), reason);
         }
     }
-
-    for (old, new) in downgrades(comparison) {
-        let reason = format!(
-            "the earlier image of {} may not be able to read the files of the present one",
-            new.service
-        );
-        add(comparison.object(&old.id), reason);
-    }
 }
 
 /// Returns the CronJobs of a revision, each after its service.
@@ -128,24 +120,4 @@ fn lost_directories(old: &Workload, new: Option<&Workload>) -> Vec<String> {
         .into_iter()
         .map(|(_, mount)| mount.mount_path.clone())
         .collect()
-}
-
-/// Returns the databases that an undo gives another image, each with the workload that then has its files.
-fn downgrades<'a>(comparison: &'a Comparison) -> Vec<(&'a Workload<'a>, &'a Workload<'a>)> {
-    let databases = comparison
-        .old
-        .iter()
-        .filter(|old| old.is_database() && comparison.next.rollback_to.is_some());
-    let downgrade = |old: &'a Workload<'a>| {
-        let mut writers = comparison
-            .new
-            .iter()
-            .filter(|new| overlap(&old.locations, &new.locations).is_some());
-        let new = writers
-            .clone()
-            .find(|new| new.service == old.service)
-            .or(writers.next())?;
-        (new.images() != old.images()).then_some((old, new))
-    };
-    databases.filter_map(downgrade).collect()
 }

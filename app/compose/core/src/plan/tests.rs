@@ -57,7 +57,9 @@ fn lines(old: &[Value], new: &[Value], rollback_to: Option<i64>) -> Vec<String> 
         rollback_to,
         ..AppSpec::default()
     };
-    let lines = plan("prod", "shop", None, &current, &Change::Revision(next)).lines();
+    let lines = plan("prod", "shop", None, &current, &Change::Revision(next))
+        .unwrap()
+        .lines();
     lines
         .iter()
         .map(|line| line.replace(" in namespace prod", ""))
@@ -160,7 +162,7 @@ fn undo_to_an_earlier_database_needs_a_confirmation() {
         &[database("db:1", "one", "a")],
         Some(1),
     );
-    let expected = "data loss: Deployment/db: the earlier image of db may not be able to read the files of the present one";
+    let expected = "data loss: Deployment/db: the earlier image of db may not be able to read the data that a later image has written";
     assert_eq!(found[2], expected);
 }
 

@@ -1,35 +1,23 @@
 //! Revisions of an App: their records in the status, and the ControllerRevisions with their content.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use api_typed::app::{
-    self, APP_LABEL, App, AppSpec, AppStatus, CHANGE_CAUSE, CHANGED_BY, MAX_REVISIONS, Phase,
-    Provenance, Revision,
+    self, APP_LABEL, App, AppSpec, AppStatus, CHANGE_CAUSE, CHANGED_BY, LostRevision,
+    MAX_REVISIONS, ObjectId, Phase, Provenance, Revision,
 };
 use api_typed::object::{Object as _, controller_reference};
-use api_typed::pod_failure::FailedPod;
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde_json::{Value, json};
 
-use super::kept;
 use crate::framework::cache::Cache;
 use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete};
 
-/// Reason of a failure: an object cannot be written.
-pub(super) const APPLY_FAILED: &str = "ApplyFailed";
 /// Maximum number of characters of a change cause or an author in the status.
 const MAX_CHANGE_CAUSE: usize = 1024;
-
-/// Why a revision, or the rollback from it, has failed.
-pub(super) struct Failure {
-    pub reason: &'static str,
-    pub message: String,
-    /// Workload as `KIND/NAME`.
-    pub workload: Option<String>,
-    pub pod: Option<FailedPod>,
-}
 
 /// Returns whether the `spec` is known to be the last revision, and is stored. It neither copies nor hashes the objects.
 pub(super) fn is_recorded(cache: &Cache, app: &App, status: &AppStatus) -> bool {
@@ -132,74 +120,33 @@ pub(super) fn set_phase(status: &mut AppStatus, phase: Phase) -> Option<&mut Rev
     Some(last)
 }
 
-/// Records the failure of a rollout, and chooses the revision to return to. The failure of a rollback leaves the reason
-/// for that rollback in place.
-pub(super) fn fail(
-    cache: &Cache,
-    app: &App,
-    status: &mut AppStatus,
-    mut failure: Failure,
-    now: Timestamp,
-) {
-    if status.phase == Some(Phase::RollingBack) {
-        set_phase(status, Phase::Failed);
-    }
-    if !status.phase.is_some_and(Phase::is_rolling_out) {
-        return;
-    }
-    let mut phase = Phase::Failed;
-    let fallback = status
-        .fallback(status.target_revision)
-        .map(|revision| revision.number);
-    if let Some(fallback) = fallback.filter(|_| app.spec.rollout.auto_rollback) {
-        kept::exclude_cause(app, status, failure.reason);
-        let remarks = match kept::choose(cache, app, status, fallback) {
-            Ok(kept) => {
-                let written = kept::written(cache, app, status);
-                (status.target_revision, status.kept, phase) = (fallback, kept, Phase::RollingBack);
-                kept::left_behind(cache, app, status, &written)
-            }
-            Err(why) => vec![why],
-        };
-        failure.message = [vec![failure.message], remarks].concat().join("; ");
-    }
-    if let Some(last) = set_phase(status, phase) {
-        (last.reason, last.message) = (Some(failure.reason.to_owned()), Some(failure.message));
-        (last.workload, last.failed_at) = (failure.workload, Some(to_api_time(now)));
-        last.pod = failure.pod;
+/// Adds a remark, once, to the failure of the last revision. Does nothing unless it has failed.
+pub(super) fn add_remark(status: &mut AppStatus, remark: &str) {
+    if let Some(last) = status.revisions.last_mut()
+        && last.phase.has_failed()
+        && let Some(message) = &mut last.message
+        && !message.contains(remark)
+    {
+        message.extend(["; ", remark]);
     }
 }
 
-/// Continues the rollout of the last revision, whose failure is over. Its deadlines and its crashes count from `now`.
+/// Continues the rollout of the last revision, whose failure is over. Its deadlines and its crashes
+/// count from `now`.
 pub(super) fn resume(status: &mut AppStatus, now: Timestamp) {
-    let Some(last) = set_phase(status, Phase::Progressing) else {
-        return;
-    };
-    let Revision {
-        number,
-        name,
-        digest,
-        change_cause,
-        author,
-        commit,
-        builds,
-        ..
-    } = std::mem::take(last);
-    let started_at = Some(to_api_time(now));
-    let origin = Revision {
-        change_cause,
-        author,
-        commit,
-        builds,
-        ..Revision::default()
-    };
-    *last = Revision {
-        number,
-        name,
-        digest,
-        started_at,
-        ..origin
-    };
+    if let Some(last) = set_phase(status, Phase::Progressing) {
+        *last = Revision {
+            reason: None,
+            message: None,
+            workload: None,
+            pod: None,
+            started_at: Some(to_api_time(now)),
+            ready_at: None,
+            failed_at: None,
+            stopped_for: None,
+            ..std::mem::take(last)
+        };
+    }
 }
 
 /// Returns the content of the target revision, or why it is unknown.
@@ -207,13 +154,10 @@ pub(super) fn target_spec<'a>(
     cache: &Cache,
     app: &'a App,
     status: &AppStatus,
-) -> Result<Cow<'a, AppSpec>, String> {
+) -> Result<Cow<'a, AppSpec>, LostRevision> {
     let spec = if is_rolled_back(status) {
         let stored = |name: &str| stored(cache, app, name);
-        Cow::Owned(
-            app.target_spec(status, &stored)
-                .map_err(|error| error.to_string())?,
-        )
+        Cow::Owned(app.target_spec(status, &stored)?)
     } else {
         Cow::Borrowed(&app.spec)
     };
@@ -226,9 +170,23 @@ pub(super) fn content(
     app: &App,
     status: &AppStatus,
     number: i64,
-) -> Result<AppSpec, String> {
+) -> Result<AppSpec, LostRevision> {
     app.content(status, number, &|name| stored(cache, app, name))
-        .map_err(|error| error.to_string())
+}
+
+/// Returns the last entry of each object of the kept revisions, as far as their content is known.
+pub(super) fn last_entries(cache: &Cache, app: &App, status: &AppStatus) -> Vec<Value> {
+    let mut entries = BTreeMap::new();
+    for revision in &status.revisions {
+        if let Ok(spec) = content(cache, app, status, revision.number) {
+            entries.extend(
+                spec.objects
+                    .into_iter()
+                    .map(|entry| (ObjectId::of(&entry), entry)),
+            );
+        }
+    }
+    entries.into_values().collect()
 }
 
 fn stored<'a>(cache: &Cache<'a>, app: &App, name: &str) -> Option<&'a ControllerRevision> {

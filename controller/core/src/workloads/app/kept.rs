@@ -1,391 +1,313 @@
-//! Decides which services an automatic rollback leaves alone.
+//! Records which images have started on which volumes, and decides what a rollback leaves in
+//! place. [`StartedImages`](api_typed::app::StartedImages) has the rules.
 //!
-//! Databases convert their files when a newer version starts, and the older one cannot read them. So a service that has
-//! started with its data stays at that revision, unless it is the one that fails.
+//! Starts are read from the pods, whichever revision created them, and also during a rollback. A
+//! kept image is *new* until a release or a rollback has completed with it. A service with a new
+//! image may be migrating its data, so a rollback does not stop the service before it is ready.
 
 use std::collections::BTreeSet;
 
-use api::json::fields::{items, text};
 use api_typed::app::{
-    App, AppStatus, KeptService, Location, NETWORK_LABEL_PREFIX, ObjectId, Phase, Workload,
-    WorkloadKind, WorkloadState, entry_digest, overlap, written_locations,
+    AppObjects, AppSpec, AppStatus, KeptImage, Location, ObjectId, PodOwner, SpecError, Workload,
+    WorkloadKind, Writers, overlap,
 };
 use api_typed::object::Object as _;
-use k8s_openapi::api::apps::v1::ControllerRevision;
-use serde_json::Value;
+use api_typed::pod::{container_statuses, is_active, is_ready, node_name, phase};
+use api_typed::pod_failure::{self, ContainerFailure, exits, is_lost};
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::ReplicaSet;
+use k8s_openapi::api::core::v1::{Container, Pod};
 
-use super::history;
-use super::readiness::Readiness;
-use super::rollout::Progress;
-use super::view::View;
-use crate::framework::cache::Cache;
-use crate::framework::plan::Plan;
-use crate::workloads::release_health::{GATEWAY_ERRORS, are_failing};
+use super::objects::cached_workload;
+use super::view::{Stage, View};
+use crate::framework::merge_patch::to_json;
+use crate::framework::time::add_seconds;
 
-/// Records the services that have started with their data in the revision that is being rolled out.
-pub(super) fn record(view: &View, workloads: &[Progress], status: &mut AppStatus, plan: &mut Plan) {
-    let Some(last) = status
-        .revisions
-        .last_mut()
-        .filter(|last| last.phase.is_rolling_out())
-    else {
-        return;
-    };
+/// Seconds after its creation in which a pending pod is expected to start at any moment.
+const IMMINENT_START_SECONDS: i64 = 60;
 
-    let mut started = Vec::new();
-    for Progress {
-        workload,
-        status,
-        readiness,
-        ..
-    } in workloads
-    {
-        if workload.kind == WorkloadKind::Job
-            || workload.locations.is_empty()
-            || !view.is_applied(workload)
-        {
-            continue;
-        }
-        // A database converts its files before it is ready. Visitors cannot wait for that.
-        let has_started = if workload.has_route {
-            readiness.is_done()
-        } else {
-            readiness.has_started()
-        };
-        let is_listed = last.started_with_data.contains(&status.service);
-        if (has_started || is_listed) && !are_failing(&readiness.pods, view.now, plan) {
-            started.push(status.service.clone());
-        }
-    }
-    last.started_with_data = started;
-    record_superseded(view, status, plan);
+/// Workload in the cluster whose images can stay.
+pub(super) struct LiveWorkload<'a> {
+    id: ObjectId,
+    /// Writers of the current template.
+    writers: Writers,
+    /// Pods of all templates, each with its writers.
+    pods: Vec<(&'a Pod, Writers)>,
 }
 
-/// Records the databases that start only after their revision was superseded. They have its entry until the rollout
-/// updates or prunes them.
-fn record_superseded(view: &View, status: &mut AppStatus, plan: &mut Plan) {
-    let is_outdated = |id: &ObjectId| {
-        let applied = view.applied_digest(id);
-        id.workload_kind().is_some()
-            && !applied.is_empty()
-            && view.digests.get(id).is_none_or(|it| it != applied)
-    };
-    if !view.live.keys().any(is_outdated) {
-        return;
+/// Workload that a rollback must not stop yet, because it may be migrating its data.
+#[derive(Clone)]
+pub(super) struct Migration {
+    pub id: ObjectId,
+    pub service: String,
+    volumes: BTreeSet<Location>,
+}
+
+/// Updates `status.startedImages`, and returns the workloads that it has looked at.
+///
+/// # Errors
+/// If a workload cannot be read.
+pub(super) fn record<'a>(
+    view: &View<'a>,
+    status: &mut AppStatus,
+) -> Result<Vec<LiveWorkload<'a>>, SpecError> {
+    if view.stage == Stage::Settled {
+        return Ok(Vec::new());
     }
 
-    let recorded = status.clone();
-    for revision in status
-        .revisions
-        .iter_mut()
-        .rev()
-        .skip(1)
-        .take_while(|it| it.phase == Phase::Superseded)
-    {
-        // A rollback reports a revision whose content is unknown.
-        let Ok(spec) = history::content(view.cache, view.app, &recorded, revision.number) else {
-            continue;
-        };
-        for workload in spec
-            .unordered_workloads()
-            .iter()
-            .filter(|it| it.is_database() && is_outdated(&it.id))
-        {
-            let is_listed = revision
-                .started_with_data
-                .iter()
-                .any(|it| it == workload.service);
-            if is_listed || entry_digest(workload.entry) != view.applied_digest(&workload.id) {
-                continue;
-            }
+    let objects = AppObjects::parse(view.spec)?;
+    let target = objects.possible_writers();
+    // Error ignored: an unreadable revision has failed for that reason, and declares no policies.
+    let latest = AppObjects::parse(&view.app.spec).unwrap_or(objects);
+    let mut workloads = Vec::new();
+    for id in view.live.keys() {
+        workloads.extend(LiveWorkload::read(view, id, &latest)?);
+    }
 
-            let readiness = Readiness::of(view, workload, plan);
-            if readiness.has_started() && !are_failing(&readiness.pods, view.now, plan) {
-                revision.started_with_data.push(workload.service.to_owned());
+    let revision = status.revisions.last().map_or(0, |last| last.number);
+    let started = &mut status.started_images;
+
+    // Nothing is recorded between releases, when an idle service can have started and stopped.
+    if view.beginning() == Some(true) {
+        for workload in &workloads {
+            for (writer, image) in &workload.writers {
+                if !workload.cannot_start(view.now) {
+                    started.record(writer, image, revision - 1, &workload.writers);
+                }
+            }
+        }
+        started.record_completion(revision - 1);
+    }
+
+    for workload in &workloads {
+        for (writer, image) in workload.last_starts() {
+            // A rolling update can replace a pod of the earlier template after the new pod started.
+            let is_leftover = workload.writers.get(&writer) != Some(&image)
+                && started
+                    .of(&writer)
+                    .is_some_and(|start| start.earlier.contains(&image));
+            if !is_leftover {
+                started.record(&writer, &image, revision, &target);
             }
         }
     }
+    started.record_departures(&target, revision);
+    started.apply_policies(&latest);
+    Ok(workloads)
 }
 
-/// Returns whether a workload is built in the cluster and depends on a database, perhaps through its migration. That is
-/// the application, also if a proxy has the route. Manifests rarely declare dependencies, so variables count too.
-fn is_own_client(workload: &Workload, all: &[Workload]) -> bool {
-    let is_own = |image: &&str| image.split('/').next() == Some(oci::name::HOST);
-    let dependencies = |it: &Workload| {
-        Vec::from_iter(it.dependencies.iter().filter_map(|it| all.get(it.position)))
+/// Returns whether a service has an image that is new, and is among the `kept` images.
+pub(super) fn has_new_image(status: &AppStatus, kept: &[KeptImage], owner: &PodOwner) -> bool {
+    let mut images = owner
+        .all_containers()
+        .filter_map(|container| container.image.as_deref());
+    images.any(|image| is_new(status, kept, owner.service, image))
+}
+
+fn is_new(status: &AppStatus, kept: &[KeptImage], service: &str, image: &str) -> bool {
+    kept.iter().any(|kept| kept.image == image) && status.started_images.is_new(service, image)
+}
+
+/// Returns whether a rollback from the `failed` revision would change no object.
+pub(super) fn returns_nothing(failed: &AppSpec, fallback: &AppSpec, kept: &[KeptImage]) -> bool {
+    let mut result = fallback.clone();
+    for image in kept {
+        result.keep_image(image);
+    }
+
+    let without_tasks = |spec: &AppSpec| {
+        let mut entries = spec.objects.clone();
+        entries.retain(|entry| !ObjectId::of(entry).is_job());
+        entries
     };
-    let leads_to_database =
-        |it: &Workload| it.is_database() || dependencies(it).into_iter().any(Workload::is_database);
-
-    // A database can name the store of its backups. It is then a StatefulSet, or named by another client.
-    let is_named =
-        |it: &Workload, by: &Workload| it.service != by.service && names_host(by, it.service);
-    let names_database = workload.kind != WorkloadKind::StatefulSet
-        && all
-            .iter()
-            .any(|it| it.is_database() && is_named(it, workload))
-        && !all
-            .iter()
-            .any(|it| it.images().iter().any(is_own) && is_named(workload, it));
-    workload.images().iter().any(is_own)
-        && (names_database || dependencies(workload).into_iter().any(leads_to_database))
+    without_tasks(&result) == without_tasks(failed)
 }
 
-/// Returns whether a variable has this host, as in `DB_HOST=db` or `postgres://app@db/app`. `POSTGRES_USER=db` has none.
-fn names_host(workload: &Workload, host: &str) -> bool {
-    workload
-        .containers()
-        .iter()
-        .flat_map(|it| items(&it["env"]))
-        .any(|variable| {
-            let value = text(&variable["value"]);
-            let is_address = value.contains(':') || text(&variable["name"]).contains("HOST");
-
-            let without_scheme_and_user = value
-                .rsplit("//")
-                .next()
-                .and_then(|it| it.rsplit('@').next());
-            is_address
-                && without_scheme_and_user.and_then(|it| it.split([':', '/', '.']).next())
-                    == Some(host)
-        })
-}
-
-/// Lets the services return that have failed the last revision, for this reason.
-pub(super) fn exclude_cause(app: &App, status: &mut AppStatus, reason: &str) {
-    // Error ignored: a revision with invalid dependencies has not been applied.
-    let workloads = app
-        .spec
-        .workloads()
-        .unwrap_or_else(|_| app.spec.unordered_workloads());
-    let answers_requests = |it: &Workload| it.has_route || is_own_client(it, &workloads);
-    let has_failed = |service: &str| {
-        status
-            .workloads
-            .iter()
-            .any(|it| it.service == service && it.state == WorkloadState::Failed)
-    };
-    let causes = workloads
-        .iter()
-        .filter(|it| has_failed(it.service) || reason == GATEWAY_ERRORS && answers_requests(it));
-
-    for cause in causes.collect::<Vec<_>>() {
-        // The answers of a superseded revision were not observed to the end.
-        let is_suspect =
-            |phase: Phase| phase.is_rolling_out() || cause.has_route && phase == Phase::Superseded;
-        for revision in status
-            .revisions
-            .iter_mut()
-            .filter(|revision| is_suspect(revision.phase))
-        {
-            revision
-                .started_with_data
-                .retain(|service| service != cause.service);
-        }
-    }
-}
-
-/// Returns the revision that decides what a rollback does to a service: the last one in which it has started with its
-/// data, or the one at which it is kept.
-pub(super) fn last_start(status: &AppStatus, service: &String) -> Option<i64> {
-    let mut later = status
-        .revisions
-        .iter()
-        .rev()
-        .take_while(|it| it.number > status.target_revision);
-    let started = later
-        .find(|it| it.started_with_data.contains(service))
-        .map(|it| it.number);
-    started.or(status
-        .kept
-        .iter()
-        .find(|it| it.service == *service)
-        .map(|it| it.revision))
-}
-
-/// Withdraws the start of a service in a revision, because it fails in the rollback. It returns to an earlier start.
-pub(super) fn release(view: &View, status: &mut AppStatus, service: &str, number: i64) {
-    for revision in status
-        .revisions
-        .iter_mut()
-        .filter(|revision| revision.number == number)
-    {
-        revision.started_with_data.retain(|other| other != service);
-    }
-    // Error ignored: if an earlier revision of the service cannot be kept, the one that fails stays.
-    if let Ok(kept) = choose(view.cache, view.app, status, status.target_revision) {
-        status.kept = kept;
-    }
-}
-
-/// Returns the services that a rollback to the revision `fallback` leaves alone, or why there can be no rollback.
-pub(super) fn choose(
-    cache: &Cache,
-    app: &App,
+/// Returns the workloads that a rollback must not stop yet.
+pub(super) fn migrations(
+    view: &View,
     status: &AppStatus,
-    fallback: i64,
-) -> Result<Vec<KeptService>, String> {
-    let earlier = history::content(cache, app, status, fallback)?;
-    let earlier = earlier.unordered_workloads();
-
-    let mut kept = Vec::new();
-    let mut decided = BTreeSet::<String>::new();
-    for revision in status
-        .revisions
-        .iter()
-        .rev()
-        .take_while(|revision| revision.number > fallback)
-    {
-        let open: Vec<&String> = revision
-            .started_with_data
-            .iter()
-            .filter(|it| !decided.contains(*it))
-            .collect();
-        if open.is_empty() {
-            continue;
-        }
-
-        let later = history::content(cache, app, status, revision.number)?;
-        let later = later.workloads().map_err(|error| error.to_string())?;
-        for workload in later
-            .iter()
-            .filter(|it| open.iter().any(|service| *service == it.service))
-        {
-            let own = running(&earlier, workload.service);
-            let template = &workload.entry["spec"]["template"];
-            if own.is_some_and(|own| {
-                own.id == workload.id && own.entry["spec"]["template"] == *template
-            }) {
-                decided.insert(workload.service.to_owned());
-                continue;
-            }
-
-            // If it cannot stay at this revision, its previous start decides.
-            if must_stay(workload, &later, &earlier)? {
-                kept.push(KeptService {
-                    service: workload.service.to_owned(),
-                    revision: revision.number,
-                });
-                decided.insert(workload.service.to_owned());
-            }
-        }
-    }
-    Ok(kept)
-}
-
-/// Returns whether a workload of the `later` revision takes the place of its `earlier` one. Fails if it can neither do
-/// that nor return.
-fn must_stay(
-    workload: &Workload,
-    later: &[Workload],
-    earlier: &[Workload],
-) -> Result<bool, String> {
-    let own = running(earlier, workload.service);
-
-    // These wrote its files before, and do not in the later revision.
-    let writes_its_files =
-        |other: &Workload| overlap(&other.locations, &workload.locations).is_some();
-    let is_predecessor = |other: &&Workload| {
-        let is_still_writer = later
-            .iter()
-            .any(|it| it.service == other.service && writes_its_files(it));
-        writes_its_files(other) && !is_still_writer
-    };
-    let predecessor = earlier.iter().find(is_predecessor);
-
-    let dependencies = workload
-        .dependencies
-        .iter()
-        .filter_map(|it| later.get(it.position));
-    let mut servers = dependencies.filter(|it| it.kind != WorkloadKind::Job);
-    let fits = own.is_some_and(|own| networks(own).is_subset(&networks(workload)))
-        && (!workload.has_route || own.is_some_and(|own| ports(own) == ports(workload)))
-        && predecessor.is_none()
-        && servers.all(|server| earlier.iter().any(|it| it.service == server.service));
-    if fits {
-        return Ok(true);
-    }
-
-    match predecessor.or(own.filter(|own| writes_its_files(own))) {
-        Some(other) if workload.is_database() && other.images() != workload.images() => {
-            Err(format!(
-                "a rollback would start the earlier image of {} on files that {} may have converted",
-                other.service, workload.service
-            ))
-        }
-        _ => Ok(false),
-    }
-}
-
-/// Returns the workload of a service, unless it is a Job.
-fn running<'a>(workloads: &'a [Workload<'a>], service: &str) -> Option<&'a Workload<'a>> {
-    workloads
-        .iter()
-        .find(|it| it.service == service && it.kind != WorkloadKind::Job)
-}
-
-/// Returns what shows the ports of a workload, to which the Services and routes of its revision lead.
-fn ports<'a>(workload: &'a Workload) -> Vec<[&'a Value; 2]> {
-    workload
-        .containers()
-        .iter()
-        .map(|it| [&it["ports"], &it["startupProbe"]["tcpSocket"]])
-        .collect()
-}
-
-fn networks<'a>(workload: &Workload<'a>) -> BTreeSet<&'a String> {
-    let labels = workload.entry["spec"]["template"]["metadata"]["labels"].as_object();
-    labels
-        .into_iter()
-        .flat_map(|it| it.keys())
-        .filter(|it| it.starts_with(NETWORK_LABEL_PREFIX))
-        .collect()
-}
-
-/// Returns what the applied workloads can write to. Some can be those of a revision that was superseded.
-pub(super) fn written(cache: &Cache, app: &App, status: &AppStatus) -> BTreeSet<Location> {
-    let stored = cache
-        .owned_by::<ControllerRevision>(app.uid())
-        .map(|it| ControllerRevision::clone(it));
-    let current = App {
-        status: Some(status.clone()),
-        ..app.clone()
-    };
-    let Ok(applied) = current.applied_spec(&Vec::from_iter(stored)) else {
-        return BTreeSet::new();
-    };
-
-    // Without the states of its workloads, the revision could not be applied at all.
-    let is_reached = |workload: &Workload| {
-        let mut own = status
-            .workloads
-            .iter()
-            .filter(|it| it.service == workload.service);
-        let has_run = own.any(|it| it.state != WorkloadState::Waiting);
-        has_run || workload.kind != WorkloadKind::Job && !status.workloads.is_empty()
-    };
-    applied
-        .unordered_workloads()
-        .into_iter()
-        .filter(is_reached)
-        .flat_map(|workload| workload.owner.locations)
-        .collect()
-}
-
-/// Returns a sentence for each of the `written` volumes that a rollback does not use.
-pub(super) fn left_behind(
-    cache: &Cache,
-    app: &App,
-    status: &AppStatus,
-    written: &BTreeSet<Location>,
-) -> Vec<String> {
-    let Ok(target) = history::target_spec(cache, app, status) else {
+    workloads: &[LiveWorkload],
+) -> Vec<Migration> {
+    if view.stage != Stage::RollingBack {
         return Vec::new();
-    };
-    let used = target.objects.iter().flat_map(written_locations).collect();
+    }
 
-    let unused = written.iter().filter(|it| !it.is_among(&used));
-    unused
-        .map(|location| format!("{location} is no longer used, and keeps what was written to it"))
-        .collect()
+    let mut migrations = Vec::new();
+    for workload in workloads {
+        for (pod, writers) in &workload.pods {
+            if !is_active(pod) || is_ready(pod) || is_failing(pod, view.now) {
+                continue;
+            }
+
+            let migrating = writers.iter().find(|(writer, image)| {
+                if has_started(pod, &writer.container) {
+                    return is_new(status, &status.kept, &writer.service, image);
+                }
+                // The node reports a start a moment after the start.
+                let last = status.started_images.of(writer);
+                is_about_to_start(pod, view.now) && last.is_none_or(|last| last.image != **image)
+            });
+            if let Some((writer, _)) = migrating {
+                migrations.push(Migration {
+                    id: workload.id.clone(),
+                    service: writer.service.clone(),
+                    volumes: writers
+                        .keys()
+                        .filter_map(|writer| writer.volume.clone())
+                        .collect(),
+                });
+            }
+        }
+    }
+
+    // The rollback has nothing to do for a workload that has its entry.
+    migrations.retain(|migration| {
+        let wanted = view.digests.get(&migration.id);
+        wanted.is_none_or(|digest| digest != view.applied_digest(&migration.id))
+    });
+    migrations
+}
+
+/// Returns why a rollback cannot write a workload yet: the write would stop a migration.
+pub(super) fn wait_for_migration(view: &View, workload: &Workload) -> Option<String> {
+    if workload.kind == WorkloadKind::Job || view.is_applied(workload) {
+        return None;
+    }
+
+    let migration = view.migrations.iter().find(|migration| {
+        migration.id == workload.id || overlap(&migration.volumes, &workload.locations).is_some()
+    })?;
+    Some(format!(
+        "waiting until {} is ready with its new image, because it may be migrating its data",
+        migration.service
+    ))
+}
+
+// === impl LiveWorkload ===
+
+impl<'a> LiveWorkload<'a> {
+    /// Reads a workload, unless it does not exist. The `latest` revision has its policy.
+    fn read(
+        view: &View<'a>,
+        id: &ObjectId,
+        latest: &AppObjects,
+    ) -> Result<Option<Self>, SpecError> {
+        let Some(object) = cached_workload(view, id) else {
+            return Ok(None);
+        };
+        let Some(owner) = PodOwner::parse(&object)? else {
+            return Ok(None);
+        };
+        let policy = latest
+            .pod_owner(owner.service)
+            .unwrap_or(&owner)
+            .rollback_policy();
+
+        let mut workload = Self {
+            id: id.clone(),
+            writers: owner.writers(policy),
+            pods: Vec::new(),
+        };
+        workload.add_pods(view, &owner, &owner.writers(policy));
+
+        for set in view.cache.owned_by::<ReplicaSet>(owner.metadata.uid()) {
+            if view.cache.owned_by::<Pod>(set.uid()).next().is_none() {
+                continue;
+            }
+            let object = to_json(set.as_ref());
+            if let Some(mut set) = PodOwner::parse(&object)? {
+                set.service = owner.service;
+                workload.add_pods(view, &set, &set.writers(policy));
+            }
+        }
+        Ok(Some(workload))
+    }
+
+    /// Adds the pods of an owner. Cached pods have no mounts, so they get the writers of the
+    /// owner's template, but with their own images.
+    fn add_pods(&mut self, view: &View<'a>, owner: &PodOwner, of_template: &Writers) {
+        for pod in view.cache.owned_by::<Pod>(owner.metadata.uid()) {
+            let mut writers = Writers::new();
+            for writer in of_template.keys() {
+                if let Some(image) = image_of(pod, &writer.container) {
+                    writers.insert(writer.clone(), image.to_owned());
+                }
+            }
+            self.pods.push((pod.as_ref(), writers));
+        }
+    }
+
+    /// Returns for each writer the image of the newest pod in which the writer has started.
+    fn last_starts(&self) -> Writers {
+        let mut pods: Vec<_> = self.pods.iter().collect();
+        pods.sort_by_key(|(pod, writers)| (pod.creation_timestamp(), *writers == self.writers));
+
+        let mut starts = Writers::new();
+        for (pod, writers) in pods {
+            for (writer, image) in writers {
+                if has_started(pod, &writer.container) {
+                    starts.insert(writer.clone(), image.clone());
+                }
+            }
+        }
+        starts
+    }
+
+    /// Returns whether a pod is stuck before its start, for example for lack of its image.
+    fn cannot_start(&self, now: Timestamp) -> bool {
+        self.pods
+            .iter()
+            .any(|(pod, _)| phase(pod) == "Pending" && is_failing(pod, now))
+    }
+}
+
+fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec.iter().flat_map(|spec| {
+        spec.containers
+            .iter()
+            .chain(spec.init_containers.iter().flatten())
+    })
+}
+
+fn image_of<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+    containers(pod)
+        .find(|container| container.name == name)?
+        .image
+        .as_deref()
+}
+
+/// Returns whether the image of a container has started in a pod, perhaps in an init container.
+fn has_started(pod: &Pod, container: &str) -> bool {
+    let image = image_of(pod, container);
+    let mut statuses = container_statuses(pod)
+        .filter(|status| image_of(pod, &status.name) == image)
+        .peekable();
+    if statuses.peek().is_none() {
+        return phase(pod) == "Running";
+    }
+
+    statuses.any(|status| {
+        // A container that is deleted before its start is reported as lost.
+        let has_run = exits(status)
+            .iter()
+            .any(|(_, exit)| !is_lost(exit) && exit.reason.as_deref() != Some("StartError"));
+        // Cached pods have no state for a container that runs or is being created.
+        let may_run = status
+            .state
+            .as_ref()
+            .is_none_or(|state| state.running.is_some());
+        has_run || status.started == Some(true) || may_run && phase(pod) == "Running"
+    })
+}
+
+fn is_about_to_start(pod: &Pod, now: Timestamp) -> bool {
+    node_name(pod).is_some() && now < add_seconds(pod.creation_timestamp(), IMMINENT_START_SECONDS)
+}
+
+/// Returns whether a container of a pod cannot start, or is in a crash loop.
+fn is_failing(pod: &Pod, now: Timestamp) -> bool {
+    container_statuses(pod)
+        .filter_map(|status| pod_failure::of_container(pod, status, now))
+        .any(|failure| !matches!(failure, ContainerFailure::Restarted { .. }))
 }

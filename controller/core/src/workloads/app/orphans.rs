@@ -2,13 +2,19 @@
 //!
 //! - An *adopted* object existed before a revision listed it. It is not pruned until a revision with it has succeeded.
 //! - A rollback deletes no owner of a claim, because the garbage collector would then delete the claim.
+//! - An orphaned object keeps the Secrets, ConfigMaps, Services and ServiceAccounts that it may
+//!   need. The references of a custom resource are unknown, so it may need all of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::app::{APP_LABEL, APPLIED_DIGEST, AppStatus, ObjectId, Workload};
+use api_typed::app::{
+    APP_LABEL, APPLIED_DIGEST, AppObjects, AppStatus, ObjectId, PodOwner, Workload, WorkloadKind,
+};
 use api_typed::object::Object as _;
 use k8s_openapi::Resource as _;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::json;
 
@@ -19,9 +25,18 @@ use super::{history, writers};
 use crate::framework::plan::{EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite};
 use crate::framework::time::add_seconds;
 use crate::framework::write::{ApiWrite, PatchType, Precondition};
+use crate::workloads::release_health::route_name;
 
 /// Maximum number of objects between a claim and an owner that is found. Each takes one round of live reads.
 const MAX_INTERMEDIATE_OWNERS: usize = 3;
+
+/// Objects whose deletion would delete a claim.
+#[derive(Default)]
+struct ClaimOwners {
+    uids: BTreeSet<String>,
+    /// Why an owner could not be read. The owners of that owner are then missing from `uids`.
+    read_problem: Option<String>,
+}
 
 /// Updates `status.adopted`. Must run before the objects of the target revision are added to `status.objects`.
 pub(super) fn record_adoptions(view: &View, status: &mut AppStatus) {
@@ -46,88 +61,160 @@ pub(super) fn record_adoptions(view: &View, status: &mut AppStatus) {
     status.adopted = adopted.into_iter().collect();
 }
 
-/// Replaces the deletions of the `removed` objects that must stay. `workloads` belong to the target revision.
+/// Replaces the deletions of the `removed` objects that must stay. `workloads` belong to the target
+/// revision. Returns why an object can be neither deleted nor orphaned yet.
 pub(super) fn replace_deletions(
     view: &View,
     workloads: &[Workload],
     removed: &mut [(ObjectId, Option<PlannedWrite>)],
     status: &mut AppStatus,
     plan: &mut Plan,
-) {
+) -> Option<String> {
     if removed.is_empty() {
-        return;
+        return None;
     }
 
-    let claim_owners = if view.is_rollback {
-        claim_owners(view, plan)
-    } else {
-        Some(BTreeSet::new())
-    };
-    let Some(claim_owners) = claim_owners else {
-        removed.iter_mut().for_each(|(_, write)| *write = None);
-        plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
-        return;
-    };
-
+    let owners = claim_owners(view, plan);
     let takeovers = writers::takeovers(view, workloads, &status.jobs);
-    for (id, write) in removed {
+    let mut orphans = BTreeMap::new();
+    let mut obstacle = None;
+    for (id, write) in removed.iter_mut() {
         let Live::Found(meta) = view.live(id) else {
             continue;
         };
         let owns_claim = meta
             .uid
             .as_ref()
-            .is_some_and(|uid| claim_owners.contains(uid));
+            .is_some_and(|uid| owners.uids.contains(uid));
 
         // An orphaned workload would keep writing the files that another workload takes over.
         if takeovers.iter().any(|takeover| takeover.from == *id) {
             if owns_claim {
                 *write = None;
-                add_remark(
-                    status,
-                    &format!("{id} must stop, but is not deleted, because it owns a claim"),
-                );
+                obstacle = Some(format!(
+                    "{id} must stop, but is not deleted, because it owns a claim"
+                ));
             }
-        } else if owns_claim || status.adopted.contains(id) {
-            let reason = if owns_claim {
-                "it owns a claim"
-            } else {
-                "it existed before the release"
-            };
+        } else if let Some(problem) = &owners.read_problem
+            && may_own_other_kinds(id)
+        {
+            *write = None;
+            obstacle = Some(format!(
+                "{id} is not deleted yet, because it may own a claim: {problem}"
+            ));
+            plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
+        } else if owns_claim {
+            orphans.insert(id.clone(), "it owns a claim".to_owned());
+        } else if status.adopted.contains(id) {
+            orphans.insert(id.clone(), "it existed before the release".to_owned());
+        }
+    }
+
+    // An orphan leaves last, because nothing says afterwards why its companions must stay.
+    let companions = companions(view, status, removed, &orphans);
+    for (id, write) in removed {
+        if orphans.contains_key(&*id) && !companions.is_empty() {
+            *write = None;
+        } else if let Some(reason) = orphans.get(&*id).or(companions.get(&*id))
+            && let Live::Found(meta) = view.live(id)
+        {
             let remark = format!("{id} is kept as it is, outside of the App, because {reason}");
-            add_remark(status, &remark);
+            history::add_remark(status, &remark);
             *write = orphan(view, id, &meta, remark);
         }
     }
+    obstacle
 }
 
-/// Returns the UIDs of the objects whose deletion would delete a claim, or `None` while an owner has not been read.
-fn claim_owners(view: &View, plan: &mut Plan) -> Option<BTreeSet<String>> {
+/// Returns `false` for the kinds that own at most pods, ReplicaSets, ControllerRevisions and Jobs.
+fn may_own_other_kinds(id: &ObjectId) -> bool {
+    let owns_only_pods = id.has_pods() && id.workload_kind() != Some(WorkloadKind::StatefulSet);
+    !owns_only_pods && route_name(&id.kind, &id.name).is_none()
+}
+
+/// Returns the `removed` objects that the `orphans` may need, each with the reason.
+fn companions(
+    view: &View,
+    status: &AppStatus,
+    removed: &[(ObjectId, Option<PlannedWrite>)],
+    orphans: &BTreeMap<ObjectId, String>,
+) -> BTreeMap<ObjectId, String> {
+    let mut companions = BTreeMap::new();
+    if orphans.is_empty() {
+        return companions;
+    }
+
+    let entries = history::last_entries(view.cache, view.app, status);
+    // Error ignored: an orphan whose entry is unknown keeps everything.
+    let objects = AppObjects::parse_entries(&entries).unwrap_or_default();
+    let selects = |id: &ObjectId, owner: &PodOwner| {
+        let mut services = objects.services().iter();
+        id.is_a::<Service>()
+            && services.any(|service| service.name() == id.name && owner.is_selected_by(service))
+    };
+    let may_need = |orphan: &ObjectId, id: &ObjectId| {
+        let owners = objects.pod_owners();
+        if let Some(owner) = owners.iter().find(|owner| owner.id == *orphan) {
+            return owner.inputs().contains(id) || selects(id, owner);
+        }
+        let runs_nothing =
+            is_companion_kind(orphan) || route_name(&orphan.kind, &orphan.name).is_some();
+        !runs_nothing && !owners.iter().any(|owner| selects(id, owner))
+    };
+
+    for (id, _) in removed {
+        // A Secret without a digest is no entry, but has the data of an expired revision.
+        let is_entry = !view.applied_digest(id).is_empty();
+        if is_entry
+            && is_companion_kind(id)
+            && !orphans.contains_key(id)
+            && let Some(orphan) = orphans.keys().find(|orphan| may_need(orphan, id))
+        {
+            companions.insert(id.clone(), format!("{orphan} may need it"));
+        }
+    }
+    companions
+}
+
+fn is_companion_kind(id: &ObjectId) -> bool {
+    id.is_a::<ConfigMap>()
+        || id.is_a::<Secret>()
+        || id.is_a::<Service>()
+        || id.is_a::<ServiceAccount>()
+}
+
+/// Returns the owners of claims in a rollback. Adds the live reads that it needs to the plan.
+fn claim_owners(view: &View, plan: &mut Plan) -> ClaimOwners {
+    let mut found = ClaimOwners::default();
+    if !view.is_rollback {
+        return found;
+    }
+
     let claims = view
         .cache
         .in_namespace::<PersistentVolumeClaim>(view.app.namespace());
     let mut owners: Vec<&OwnerReference> = claims
         .flat_map(|claim| lasting_owners(&claim.metadata))
         .collect();
-    let mut uids = BTreeSet::new();
-
     for _ in 0..MAX_INTERMEDIATE_OWNERS {
-        owners.retain(|owner| uids.insert(owner.uid.clone()));
-        owners = read_owners(view, &owners, plan)?;
+        owners.retain(|owner| found.uids.insert(owner.uid.clone()));
+        owners = read_owners(view, &owners, &mut found.read_problem, plan);
     }
 
-    uids.extend(owners.into_iter().map(|owner| owner.uid.clone()));
-    Some(uids)
+    found
+        .uids
+        .extend(owners.into_iter().map(|owner| owner.uid.clone()));
+    found
 }
 
-/// Returns the owners of these objects, or `None` if a live read is pending or has failed.
+/// Returns the owners of these objects. Sets `problem` if a live read is pending or has failed.
 fn read_owners<'a>(
     view: &View<'a>,
     objects: &[&OwnerReference],
+    problem: &mut Option<String>,
     plan: &mut Plan,
-) -> Option<Vec<&'a OwnerReference>> {
+) -> Vec<&'a OwnerReference> {
     let mut owners = Vec::new();
-    let mut is_complete = true;
     for object in objects {
         let group = object
             .api_version
@@ -141,14 +228,17 @@ fn read_owners<'a>(
         match view.reads.get(&read) {
             Some(LiveReadResult::Found(meta)) => owners.extend(lasting_owners(meta)),
             Some(LiveReadResult::Absent) => {}
-            Some(_) => is_complete = false,
+            Some(LiveReadResult::Failed(error)) => {
+                *problem = Some(format!("cannot read {id}: {error}"))
+            }
+            Some(_) => *problem = Some(format!("cannot read {id}")),
             None => {
                 plan.live_reads.push(read);
-                is_complete = false;
+                *problem = Some(format!("{id} has not been read yet"));
             }
         }
     }
-    is_complete.then_some(owners)
+    owners
 }
 
 /// Returns the owners of an object, except pods: the claim of an ephemeral volume is meant to end with its pod.
@@ -183,17 +273,4 @@ fn orphan(view: &View, id: &ObjectId, object: &ObjectMeta, remark: String) -> Op
             .ignore_missing_or_existing()
             .on_success(EventInfo::warning(view.app, "Orphaned", remark)),
     )
-}
-
-/// Adds a remark, once, to the failure that an automatic rollback reports.
-fn add_remark(status: &mut AppStatus, remark: &str) {
-    if history::is_rolled_back(status)
-        && let Some(message) = status
-            .revisions
-            .last_mut()
-            .and_then(|failed| failed.message.as_mut())
-        && !message.contains(remark)
-    {
-        message.extend(["; ", remark]);
-    }
 }

@@ -18,7 +18,7 @@ use super::objects::{self, RETRY_SECONDS};
 use super::readiness::{Need, Readiness};
 use super::view::{Stage, View};
 use super::writers::{self, Takeover};
-use super::{exits, jobs, start_times};
+use super::{early_exits, exits, jobs, kept};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::time::add_seconds;
 
@@ -105,7 +105,7 @@ impl<'a> Rollout<'a> {
             }
             rollout.workloads.push(progress);
         }
-        start_times::record(view, &mut rollout.workloads);
+        early_exits::record(view, &mut rollout.workloads);
         rollout
     }
 
@@ -135,7 +135,7 @@ impl<'a> Rollout<'a> {
 
         let (mut readiness, need) = if let Some(why) = waiting {
             (Readiness::new(WorkloadState::Waiting, why), Need::Nothing)
-        } else if let Some(why) = self.wait_for_others(workload) {
+        } else if let Some(why) = self.wait_for_others(view, workload) {
             (applying(), Need::Wait(why))
         } else if is_job {
             jobs::run(view, workload, runs, plan)
@@ -216,7 +216,11 @@ impl<'a> Rollout<'a> {
     }
 
     /// Returns why a workload cannot be written yet: its files have another writer.
-    fn wait_for_others(&mut self, workload: &Workload) -> Option<String> {
+    fn wait_for_others(&mut self, view: &View, workload: &Workload) -> Option<String> {
+        if let Some(why) = kept::wait_for_migration(view, workload) {
+            return Some(why);
+        }
+
         let own = self
             .takeovers
             .iter()
@@ -395,18 +399,6 @@ fn update_status(
         readiness.state = WorkloadState::Failed;
     }
 
-    let is_starting = view.stage == Stage::Progressing
-        && status.earlier_restarts.is_none()
-        && status.state != WorkloadState::Ready;
-    if !workload.has_route {
-        status.start_seconds = None;
-    } else if is_starting || status.start_seconds.is_none() {
-        let usual = start_times::usual_seconds(view, &readiness.pods, status.start_seconds);
-        status.start_seconds = usual
-            .filter(|_| readiness.state == WorkloadState::Ready)
-            .or(status.start_seconds);
-    }
-
     let is_applied = workload.kind == WorkloadKind::Job || view.is_applied(workload);
     status.applied_digest = (!is_applied).then(|| view.applied_digest(&workload.id).to_owned());
     status.state = readiness.state;
@@ -433,7 +425,6 @@ fn carry_over(
         kind: workload.id.kind.clone(),
         name: workload.id.name.clone(),
         service: workload.service.to_owned(),
-        start_seconds: previous.and_then(|previous| previous.start_seconds),
         ..previous
             .filter(|_| beginning.is_none())
             .cloned()

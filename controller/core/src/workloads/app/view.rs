@@ -7,8 +7,8 @@ use api_typed::object::Object as _;
 use jiff::Timestamp;
 
 use super::history;
+use super::kept::Migration;
 use super::live::Live;
-use super::start_times::Starts;
 use crate::framework::cache::Cache;
 use crate::framework::plan::{EventInfo, LiveReadResults, PlannedWrite};
 
@@ -36,7 +36,8 @@ pub(super) struct View<'a> {
     /// Digests of its entries.
     pub digests: BTreeMap<ObjectId, String>,
     pub live: BTreeMap<ObjectId, Live>,
-    pub starts: &'a Starts,
+    /// Workloads that the rollback must not stop yet.
+    pub migrations: Vec<Migration>,
     pub now: Timestamp,
     pub reads: &'a LiveReadResults,
     /// Error of a write of the previous attempt.

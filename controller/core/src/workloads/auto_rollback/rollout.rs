@@ -291,7 +291,7 @@ impl Rollout<'_> {
             RouteVerdict::Observing(next) => {
                 plan.requeue_at(next.min(add_seconds(cx.now, OBSERVATION_SECONDS)))
             }
-            RouteVerdict::Failed(message) => return Err((GATEWAY_ERRORS, message)),
+            RouteVerdict::Failed { message, .. } => return Err((GATEWAY_ERRORS, message)),
             RouteVerdict::Passed(warning) if self.is_complete() => {
                 return Ok(Some(State::Succeeded(warning)));
             }

@@ -143,7 +143,7 @@ fn assert_fails(loads: &[Load], probes: Option<f64>, part: &str) {
     for seed in 0..3 {
         let result = observe(seed, loads, probes);
         assert!(
-            matches!(&result, (RouteVerdict::Failed(text), ..=30, _) if text.contains(part)),
+            matches!(&result, (RouteVerdict::Failed { message: text, .. }, ..=30, _) if text.contains(part)),
             "{result:?}"
         );
     }
@@ -241,7 +241,10 @@ fn second_broken_release_is_not_excused_by_the_probes_of_the_first() {
     let loads = [earlier_probes, one_client((5.0, 5.0), (0.1, 1.0))];
     let verdict = |rollback| observe_after(Some(rollback), 1, &loads, Some(1.0)).0;
 
-    assert!(matches!(verdict(at(BEGAN - 60)), RouteVerdict::Failed(_)));
+    assert!(matches!(
+        verdict(at(BEGAN - 60)),
+        RouteVerdict::Failed { .. }
+    ));
     assert!(matches!(
         verdict(add_seconds(at(BEGAN), -601)),
         RouteVerdict::Passed(Some(_))
