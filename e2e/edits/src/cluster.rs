@@ -1,16 +1,18 @@
-//! A cluster in one thread and in simulated time, which advances in whole seconds when all components are idle.
+//! A cluster in one thread and in simulated time, which jumps to the next timer when all components
+//! are idle.
 
 mod controllers;
+mod gateway;
 mod kubelet;
 mod scheduling;
 mod store;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use api_typed::app::{App, AppSpec, SERVICE_LABEL};
+use api_typed::app::{App, SERVICE_LABEL};
 use api_typed::json::FromJson;
 use api_typed::object::{Object as _, TypedObject};
 use api_typed::pod::is_terminal;
@@ -19,7 +21,7 @@ use client_core::reflector::CacheChange;
 use client_core::writes::ApiWrite;
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::serde::Deserialize as _;
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
@@ -28,29 +30,44 @@ use scheduler_core::{StorageChange, StorageObject};
 use serde_json::{Value, json};
 
 use self::controllers::Controllers;
+pub use self::gateway::Failure;
+use self::gateway::Gateway;
 use self::kubelet::Kubelet;
 use self::store::{Event, Store};
-use crate::programs::Programs;
+use crate::image::Role;
+use crate::programs::{Moment, Program, Programs};
 
 /// Name of the App and of its namespace.
 pub const NAMESPACE: &str = "shop";
 /// Maximum number of steps of the components at one time.
 const MAX_STEPS: usize = 10_000;
 
+/// Maximum number of seconds by which a timer of the controllers is late.
+const MAX_TIMER_DELAY: u64 = 30;
+
 /// The cluster, with the programs in its pods.
 pub struct Cluster {
     pub store: Store,
     pub programs: Programs,
+    pub gateway: Gateway,
     pub app: Option<Arc<App>>,
     /// ControllerRevisions of the App.
     pub revisions: Vec<ControllerRevision>,
     /// Services of which a pod was created, or deleted before its end.
-    pub replaced: BTreeSet<String>,
+    pub replaced: Vec<(Moment, String)>,
+    /// When Deployments were created, were deleted, or got another pod template.
+    pub updates: Vec<Moment>,
+    /// When each revision failed first.
+    pub failures: BTreeMap<i64, Moment>,
+    deployments: BTreeMap<String, Arc<Deployment>>,
     controllers: Controllers,
     scheduler: Scheduler,
     kubelet: Kubelet,
     /// UIDs of the pods whose deletion has been seen.
     terminating: BTreeSet<String>,
+    /// Seconds for which the timers of the controllers do not fire. The delay grows while they only
+    /// poll, because polls would take most of the time of a run.
+    timer_delay: u64,
     rng: ChaCha8Rng,
 }
 
@@ -65,10 +82,15 @@ impl Cluster {
             programs: Programs::default(),
             app: None,
             revisions: Vec::new(),
-            replaced: BTreeSet::new(),
+            gateway: Gateway::default(),
+            replaced: Vec::new(),
+            updates: Vec::new(),
+            failures: BTreeMap::new(),
+            deployments: BTreeMap::new(),
             scheduler: Scheduler::new(DEFAULT_SCHEDULER_NAME, usize::MAX),
             kubelet: Kubelet::default(),
             terminating: BTreeSet::new(),
+            timer_delay: 0,
             // A script alone determines a run.
             rng: ChaCha8Rng::seed_from_u64(0),
         };
@@ -81,7 +103,7 @@ impl Cluster {
     }
 
     /// Creates the Secrets that are missing, and gives the App this content.
-    pub fn write_app(&mut self, spec: &AppSpec, secrets: Vec<Value>) -> Result<()> {
+    pub fn write_app(&mut self, spec: Value, secrets: Vec<Value>) -> Result<()> {
         for mut secret in secrets {
             if self.store.get("secrets", store::name(&secret)?).is_none() {
                 secret["metadata"]["namespace"] = NAMESPACE.into();
@@ -93,9 +115,24 @@ impl Cluster {
             Some(app) => Value::clone(app),
             None => json!({"metadata": {"name": NAMESPACE, "namespace": NAMESPACE}}),
         };
-        app["spec"] = json!(spec);
+        app["spec"] = spec;
         store::increment_generation(&mut app);
         self.store.put::<App>(app)
+    }
+
+    /// Evicts the pods of a role, also pods that have ended. Returns whether there was a pod.
+    pub fn evict(&mut self, role: Role) -> Result<bool> {
+        let mut pods: Vec<Pod> = self.list()?;
+        pods.retain(|pod| Role::from_name(pod.name()) == Some(role) && !pod.is_terminating());
+        for pod in &pods {
+            self.store.evict(pod.name())?;
+        }
+        Ok(!pods.is_empty())
+    }
+
+    /// Returns the programs of the pods that have not ended.
+    pub fn pods(&self) -> Vec<&Program> {
+        self.kubelet.programs()
     }
 
     /// Returns all objects of a kind.
@@ -105,19 +142,30 @@ impl Cluster {
 
     /// Runs all components until they are idle. Returns the time of the next timer.
     pub fn run_until_idle(&mut self) -> Result<Option<u64>> {
+        let revision = self.store.revision;
         self.programs.advance(self.store.now);
         for _ in 0..MAX_STEPS {
             self.deliver()?;
             self.kubelet.step(&mut self.store, &mut self.programs)?;
 
+            let counts = || self.gateway.counts(&self.programs);
             let has_worked = !self.store.events.is_empty()
                 || scheduling::step(&mut self.scheduler, &mut self.store, &mut self.rng)?
-                || self.controllers.step(&mut self.store, &mut self.rng)?;
+                || self
+                    .controllers
+                    .step(&mut self.store, &counts, &mut self.rng)?;
             if !has_worked {
-                self.programs.connect_migrations(self.store.now);
+                self.programs.connect_migrations();
+                self.timer_delay = if self.store.revision == revision {
+                    MAX_TIMER_DELAY.min(2 * self.timer_delay + 8)
+                } else {
+                    0
+                };
+
+                let earliest = self.store.now + self.timer_delay;
                 let scheduler = self.scheduler.poll_timeout().map(whole_seconds);
                 let timers = [
-                    self.controllers.timer,
+                    self.controllers.timer.map(|timer| timer.max(earliest)),
                     scheduler,
                     self.kubelet.timer(),
                     self.programs.timer(),
@@ -148,7 +196,7 @@ impl Cluster {
                     self.revisions
                         .extend((!event.is_deleted).then(|| ControllerRevision::clone(&revision)));
                 }
-                "Deployment" => drop(self.cache::<Deployment>(&event)?),
+                "Deployment" => self.deliver_deployment(&event)?,
                 "Job" => drop(self.cache::<Job>(&event)?),
                 "ReplicaSet" => drop(self.cache::<ReplicaSet>(&event)?),
                 "Pod" => self.deliver_pod(&event)?,
@@ -178,9 +226,10 @@ impl Cluster {
                     self.cache_metadata(&event)?;
                     scheduling::provision(&mut self.store, store::name(object)?)?;
                 }
-                "Service" => {
-                    self.programs
-                        .observe_service(&decode(object)?, event.is_deleted);
+                "Service" => self.deliver_service(&event)?,
+                "Ingress" => {
+                    self.gateway
+                        .observe_ingress(&decode(object)?, event.is_deleted);
                     self.cache_metadata(&event)?;
                 }
                 _ => self.cache_metadata(&event)?,
@@ -197,8 +246,72 @@ impl Cluster {
         self.controllers
             .manager
             .update(self.store.clock().wall, |cache| cache.apply(change));
+
+        if let Some(status) = &app.status
+            && let Some(last) = status.revisions.last()
+        {
+            let earlier_phase = self
+                .app
+                .as_ref()
+                .and_then(|earlier| earlier.status.as_ref()?.phase);
+            let now = &mut self.programs.now;
+            let has_changed = now.revision != last.number || earlier_phase != Some(last.phase);
+            now.revision = last.number;
+            now.rollback_to =
+                (status.target_revision != last.number).then_some(status.target_revision);
+
+            if has_changed {
+                let message = last.message.as_deref().unwrap_or_default();
+                let moment = self.programs.log(&format!(
+                    "revision {}: {:?} {message}",
+                    last.number, last.phase
+                ));
+                if last.phase.has_failed() {
+                    self.failures.entry(last.number).or_insert(moment);
+                }
+            }
+        }
         self.app = Some(app);
         Ok(())
+    }
+
+    fn deliver_deployment(&mut self, event: &Event) -> Result<()> {
+        let deployment = self.cache::<Deployment>(event)?;
+        let name = deployment.name();
+        let is_updated = match self
+            .deployments
+            .insert(name.to_owned(), Arc::clone(&deployment))
+        {
+            Some(old) => {
+                old.is_terminating() != deployment.is_terminating()
+                    || old.spec.template != deployment.spec.template
+            }
+            None => true,
+        };
+        if is_updated {
+            self.updates
+                .push(self.programs.log(&format!("  Deployment/{name} changes")));
+        }
+        Ok(())
+    }
+
+    fn deliver_service(&mut self, event: &Event) -> Result<()> {
+        let service: Service = decode(&event.object)?;
+        self.gateway.observe_service(&service, event.is_deleted);
+
+        let selected = service
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.selector.as_ref()?.get(SERVICE_LABEL));
+        self.programs.selectors.remove(service.name());
+        if let Some(selected) = selected
+            && !event.is_deleted
+        {
+            self.programs
+                .selectors
+                .insert(service.name().to_owned(), selected.clone());
+        }
+        self.cache_metadata(event)
     }
 
     fn deliver_pod(&mut self, event: &Event) -> Result<()> {
@@ -211,11 +324,9 @@ impl Cluster {
 
         let is_stopped = pod.is_terminating() && self.terminating.insert(pod.uid().to_owned());
         if event.is_created || is_stopped && !is_terminal(&pod) {
-            self.replaced.insert(
-                pod.label(SERVICE_LABEL)
-                    .context("a pod has no service")?
-                    .to_owned(),
-            );
+            let service = pod.label(SERVICE_LABEL).context("a pod has no service")?;
+            self.replaced
+                .push((self.programs.tick(), service.to_owned()));
         }
 
         let now = self.store.clock().moment;
@@ -226,7 +337,8 @@ impl Cluster {
         }
         self.scheduler
             .handle_event(SchedulerEvent::PodApplied(&pod), now);
-        self.kubelet.observe(&pod, self.store.now)
+        self.kubelet
+            .observe(&pod, &self.store, self.programs.tick())
     }
 
     fn cache<K: TypedObject>(&self, event: &Event) -> Result<Arc<K>> {
@@ -247,7 +359,8 @@ impl Cluster {
     }
 }
 
-/// Returns the object of an event, and the change that an informer reports. Consumers only ask whether `old` is set.
+/// Returns the object of an event, and the change that an informer reports. Consumers only ask
+/// whether `old` is set.
 fn change<K: FromJson>(event: &Event) -> Result<(Arc<K>, CacheChange<K>)> {
     let object = Arc::new(decode(&event.object)?);
     Ok((Arc::clone(&object), change_of(event, object)))

@@ -1,19 +1,28 @@
 //! Edits that a developer makes to a project.
 
-use crate::project::Role::{Backup, Cache, Database, Migration, Web, Worker};
-use crate::project::{Project, Role, Service};
+use crate::image::Role::{Backup, Database, Migration, Proxy, Web, Worker};
+use crate::image::{Behavior, Role};
+use crate::project::{Project, Rollback, Service, Storage};
+
+/// Name of the edit that repairs a broken service.
+pub const FIX: &str = "fix";
 
 /// A kind of edit.
 #[derive(Debug)]
 pub struct EditKind {
     /// Name in scripts.
     pub name: &'static str,
-    /// Services that it can be made to.
+    /// Services to which the edit can be made.
     pub roles: &'static [Role],
-    /// Relative frequency in the first release, which gives a project its shape, and in later ones.
+    /// Relative frequency in the first release, which shapes the project, and in later releases.
     pub weights: (u32, u32),
-    /// Makes the edit. Returns `None` if the project does not allow it.
-    apply: fn(&mut Project, Role) -> Option<()>,
+    effect: Effect,
+}
+
+#[derive(Debug)]
+enum Effect {
+    OnService(fn(&mut Service)),
+    OnProject(fn(&mut Project, Role)),
 }
 
 /// An edit of one service.
@@ -23,79 +32,102 @@ pub struct Edit {
     pub role: Role,
 }
 
-const OPTIONAL: &[Role] = &[Database, Cache, Worker, Migration, Backup];
+const ALL: &[Role] = &Role::ALL;
+const OPTIONAL: &[Role] = &[Database, Worker, Migration, Backup];
 const WITH_DATA: &[Role] = &[Web, Database];
 
 /// All kinds of edits.
 pub static EDITS: &[EditKind] = &[
-    kind("add", OPTIONAL, (12, 6), add),
-    kind("remove", OPTIONAL, (0, 6), remove),
-    kind("rename", &Role::ALL, (0, 5), |project, role| {
-        change(project, role, |it| it.name += 1)
+    on_project("add", OPTIONAL, (6, 6), add),
+    on_project("remove", OPTIONAL, (0, 6), remove),
+    on_project("route", &[Web], (0, 0), |project, _| {
+        project.has_route = true
     }),
-    // This upgrades the database, and adds a step to the migration.
-    kind("image", &Role::ALL, (0, 12), |project, role| {
-        change(project, role, |it| it.image += 1)
+    on_project("behind-proxy", &[Web], (0, 0), |project, _| {
+        add(project, Proxy)
     }),
-    kind("variable", &Role::ALL, (0, 3), |project, role| {
-        change(project, role, |it| it.variable += 1)
+    on_service("rename", ALL, (0, 6), |service| service.renames += 1),
+    on_service("image", ALL, (0, 18), |service| service.image.version += 1),
+    on_service("variable", ALL, (0, 4), |service| service.variable += 1),
+    on_service("command", ALL, (0, 2), |service| service.command += 1),
+    on_service("packaged", &[Web], (0, 0), |service| {
+        service.image.is_packaged = true;
+        store(service, Storage::Named);
     }),
-    kind("command", &Role::ALL, (0, 3), |project, role| {
-        change(project, role, |it| it.command += 1)
+    on_service("named-volume", WITH_DATA, (3, 2), |service| {
+        store(service, Storage::Named)
     }),
-    kind("named-volume", WITH_DATA, (5, 2), |project, role| {
-        store(project, role, "named")
+    on_service("host-path", WITH_DATA, (2, 1), |service| {
+        store(service, Storage::Host)
     }),
-    kind("host-path", WITH_DATA, (3, 1), |project, role| {
-        store(project, role, "host")
+    on_service("anonymous-volume", WITH_DATA, (1, 1), |service| {
+        store(service, Storage::Anonymous)
     }),
-    kind("anonymous-volume", WITH_DATA, (1, 1), |project, role| {
-        store(project, role, "anonymous")
+    on_service("image-volume", WITH_DATA, (1, 1), |service| {
+        store(service, Storage::Image)
     }),
-    kind("image-volume", WITH_DATA, (1, 1), |project, role| {
-        store(project, role, "image")
+    on_service("remove-volume", &[Web], (0, 1), |service| {
+        store(service, Storage::None)
     }),
-    kind("remove-volume", &[Web], (0, 1), |project, role| {
-        store(project, role, "none")
+    on_service("rename-volume", WITH_DATA, (0, 2), |service| {
+        if service.storage == Storage::Named {
+            service.volume_renames += 1;
+        }
     }),
-    kind("rename-volume", WITH_DATA, (0, 2), rename_volume),
-    kind(
-        "healthcheck",
-        &[Web, Database, Cache, Worker],
-        (3, 1),
-        toggle_healthcheck,
-    ),
-    kind("restart", &Role::ALL, (3, 1), |project, role| {
-        change(project, role, |it| it.restart ^= true)
+    on_service("rollback-always", &[Web], (2, 1), |service| {
+        service.rollback = Rollback::Always
     }),
-    kind("start-first", &[Web], (2, 1), |project, role| {
-        change(project, role, |it| it.start_first ^= true)
+    on_service("rollback-never", &[Web, Worker], (2, 1), |service| {
+        service.rollback = Rollback::Never
     }),
-    kind(
+    on_service("healthcheck", &[Web, Database, Worker], (4, 1), |service| {
+        service.has_healthcheck ^= true
+    }),
+    on_service("restart", ALL, (4, 1), |service| {
+        service.has_restart ^= true
+    }),
+    on_service("start-first", &[Web], (1, 1), |service| {
+        service.starts_first ^= true
+    }),
+    on_service(
         "plain-depends-on",
         &[Database, Migration],
-        (3, 1),
-        toggle_condition,
+        (4, 1),
+        |service| service.is_plain_dependency ^= true,
     ),
-    kind("slow", WITH_DATA, (1, 1), |project, role| {
-        behave(project, role, "slow")
+    on_service("replicated-job", &[Migration], (2, 1), |service| {
+        service.is_replicated_job ^= true
     }),
-    kind("crash", &Role::ALL, (0, 4), |project, role| {
-        behave(project, role, "crashes")
+    on_service("slow", WITH_DATA, (1, 1), |service| {
+        service.image.behavior = Behavior::Slow
     }),
-    kind(
-        "hang",
-        &[Web, Database, Migration],
-        (0, 2),
-        |project, role| behave(project, role, "hangs"),
+    on_service("long-upgrade", WITH_DATA, (0, 1), |service| {
+        service.image.version += 1;
+        service.image.behavior = Behavior::Converts;
+    }),
+    on_service("exit", &[Worker, Backup], (2, 2), |service| {
+        service.image.behavior = Behavior::Exits
+    }),
+    on_service("crash", ALL, (0, 5), |service| {
+        service.image.behavior = Behavior::Crashes
+    }),
+    on_service("hang", &[Web, Database, Migration], (0, 2), |service| {
+        service.image.behavior = Behavior::Hangs
+    }),
+    on_service("missing-image", ALL, (0, 1), |service| {
+        service.image.behavior = Behavior::Missing
+    }),
+    on_service(
+        "wrong-password",
+        &[Web, Database, Worker],
+        (0, 3),
+        |service| service.has_wrong_password = true,
     ),
-    kind(FIX, &Role::ALL, (0, 0), |project, role| {
-        behave(project, role, "sound")
+    on_service(FIX, ALL, (0, 0), |service| {
+        service.image.behavior = Behavior::Sound;
+        service.has_wrong_password = false;
     }),
 ];
-
-/// Name of the edit that repairs a broken service.
-pub const FIX: &str = "fix";
 
 impl Edit {
     pub fn named(name: &str, role: Role) -> Option<Self> {
@@ -104,72 +136,67 @@ impl Edit {
             .find(|kind| kind.name == name && kind.roles.contains(&role))?;
         Some(Self { kind, role })
     }
-
-    /// Returns the edited project, or `None` if the edit is impossible or changes nothing.
-    pub fn applied_to(self, project: &Project) -> Option<Project> {
-        let mut edited = project.clone();
-        (self.kind.apply)(&mut edited, self.role)?;
-        (edited != *project).then_some(edited)
-    }
 }
 
-const fn kind(
+/// Returns the edited project, or `None` if an edit is impossible or changes nothing.
+pub fn apply(project: &Project, edits: &[Edit]) -> Option<Project> {
+    let mut project = project.clone();
+    for edit in edits {
+        let before = project.clone();
+        match edit.kind.effect {
+            Effect::OnService(change) => change(project.services.get_mut(&edit.role)?),
+            Effect::OnProject(change) => change(&mut project, edit.role),
+        }
+
+        let lacks_database =
+            project.service(Migration).is_some() && project.service(Database).is_none();
+        if project == before || lacks_database {
+            return None;
+        }
+    }
+    Some(project)
+}
+
+const fn on_service(
     name: &'static str,
     roles: &'static [Role],
     weights: (u32, u32),
-    apply: fn(&mut Project, Role) -> Option<()>,
+    change: fn(&mut Service),
 ) -> EditKind {
     EditKind {
         name,
         roles,
         weights,
-        apply,
+        effect: Effect::OnService(change),
     }
 }
 
-fn change(project: &mut Project, role: Role, edit: impl FnOnce(&mut Service)) -> Option<()> {
-    project.services.get_mut(&role).map(edit)
+const fn on_project(
+    name: &'static str,
+    roles: &'static [Role],
+    weights: (u32, u32),
+    change: fn(&mut Project, Role),
+) -> EditKind {
+    EditKind {
+        name,
+        roles,
+        weights,
+        effect: Effect::OnProject(change),
+    }
 }
 
-fn add(project: &mut Project, role: Role) -> Option<()> {
-    if role == Migration && !project.services.contains_key(&Database) {
-        return None;
-    }
+fn add(project: &mut Project, role: Role) {
     project
         .services
         .entry(role)
         .or_insert_with(|| Service::new(role));
-    Some(())
 }
 
-fn remove(project: &mut Project, role: Role) -> Option<()> {
-    if role == Database && project.services.contains_key(&Migration) {
-        return None;
-    }
-    project.services.remove(&role).map(drop)
+fn remove(project: &mut Project, role: Role) {
+    project.services.remove(&role);
 }
 
-fn store(project: &mut Project, role: Role, storage: &'static str) -> Option<()> {
-    change(project, role, |service| service.storage = storage)
-}
-
-fn rename_volume(project: &mut Project, role: Role) -> Option<()> {
-    let service = project
-        .services
-        .get_mut(&role)
-        .filter(|service| service.storage == "named")?;
-    service.volume += 1;
-    Some(())
-}
-
-fn toggle_healthcheck(project: &mut Project, role: Role) -> Option<()> {
-    change(project, role, |service| service.healthcheck ^= true)
-}
-
-fn toggle_condition(project: &mut Project, role: Role) -> Option<()> {
-    change(project, role, |service| service.plain ^= true)
-}
-
-fn behave(project: &mut Project, role: Role, behavior: &'static str) -> Option<()> {
-    change(project, role, |service| service.behavior = behavior)
+fn store(service: &mut Service, storage: Storage) {
+    service.storage = storage;
+    service.image.has_volume = storage == Storage::Image;
 }

@@ -1,128 +1,113 @@
-//! Generates the releases of a seed, and runs them.
+//! Generates the steps of a seed, and runs them.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use crate::edits::{EDITS, Edit, EditKind, FIX};
-use crate::known_failures::KnownFailure;
-use crate::project::{Project, Role};
-use crate::run::{Mutations, Prepared, Run};
-use crate::script::{Release, Script};
-use crate::violation::Violation;
+use crate::edits::{self, EDITS, Edit, EditKind, FIX};
+use crate::image::{Behavior, Role};
+use crate::project::Project;
+use crate::run::{Mutations, Outcome, Run};
+use crate::script::{Action, Step};
 
-/// Number of releases of a seed.
-const RELEASES: usize = 8;
-/// Number of releases that are drawn before a seed ends because all were impossible or avoided.
+/// Number of steps of a seed.
+const STEPS: usize = 10;
+/// Maximum number of attempts to draw a step that is possible.
 const MAX_DRAWS: usize = 100;
-/// Seconds after which a second command begins: while pods stop or start, migrations run, or a release is observed.
-const OVERLAPS: [u64; 6] = [1, 3, 6, 9, 15, 40];
+/// Seconds after which a second step begins: while pods stop or start, a task runs, a release is
+/// observed, or just after a missed deadline.
+const OVERLAPS: [u64; 7] = [1, 3, 6, 9, 15, 40, 320];
+/// Edits that shape a project, each with its probability in percent.
+const SHAPES: [(&str, Role, u32); 6] = [
+    ("add", Role::Database, 75),
+    ("add", Role::Migration, 40),
+    ("add", Role::Worker, 35),
+    ("packaged", Role::Web, 35),
+    ("route", Role::Web, 45),
+    ("behind-proxy", Role::Web, 20),
+];
 
-/// Result of a seed.
-pub struct Outcome {
-    /// Its releases. It ends at the first violation.
-    pub script: Script,
-    /// Violations that no known failure tolerates.
-    pub violations: Vec<Violation>,
-}
-
-/// Runs the random releases of a seed, except those that known failures avoid.
+/// Runs the random steps of a seed, up to the first violation.
 ///
 /// # Errors
-/// If the cluster does something that is not modelled.
-pub fn run_seed(seed: u64, known: &[KnownFailure]) -> Result<Outcome> {
-    let mut script = Script::default();
-    let violations = generate(&mut ChaCha8Rng::seed_from_u64(seed), known, &mut script);
-    let violations = violations.with_context(|| format!("cannot run seed {seed}:\n{script}"))?;
-    Ok(Outcome { script, violations })
+/// If the cluster cannot be set up.
+pub fn run_seed(seed: u64) -> Result<Outcome> {
+    let mut run = Run::new(Mutations::default())?;
+    let result = generate(&mut ChaCha8Rng::seed_from_u64(seed), &mut run);
+    Ok(run.finish(result))
 }
 
-fn generate(
-    rng: &mut ChaCha8Rng,
-    known: &[KnownFailure],
-    script: &mut Script,
-) -> Result<Vec<Violation>> {
-    let mut run = Run::new(known, Mutations::default())?;
-    for index in 0..RELEASES {
-        let after = OVERLAPS
-            .choose(rng)
-            .copied()
-            .filter(|_| index > 0 && rng.random_ratio(1, 3));
-        run.wait(after)?;
-        if !run.violations.is_empty() {
-            break;
-        }
+fn generate(rng: &mut ChaCha8Rng, run: &mut Run) -> Result<()> {
+    let action = Action::Deploy(shape(rng)?);
+    run.execute(&Step {
+        after: None,
+        action,
+    })?;
 
-        let Some((release, prepared)) = draw(rng, &run, index == 0, after)? else {
-            break;
-        };
-        script.releases.push(release.clone());
-        run.execute(&release, prepared)?;
-    }
-    run.wait(None)?;
-    Ok(run.violations)
-}
-
-/// Returns a release that is possible, and that no known failure avoids.
-fn draw(
-    rng: &mut ChaCha8Rng,
-    run: &Run,
-    is_first: bool,
-    after: Option<u64>,
-) -> Result<Option<(Release, Prepared)>> {
-    for _ in 0..MAX_DRAWS {
-        let edits = if is_first {
-            Some(shape(rng)?)
+    for _ in 1..STEPS {
+        let after = if rng.random_ratio(1, 3) {
+            Some(pick(rng, &OVERLAPS)?)
         } else {
-            changes(rng, &run.project)?
+            None
         };
-        let release = Release { after, edits };
-        if let Some(prepared) = run.prepare(&release)? {
-            return Ok(Some((release, prepared)));
+        run.wait(after)?;
+        if run.has_violations() {
+            return Ok(());
+        }
+        execute_random_step(rng, run, after)?;
+    }
+    run.wait(None)
+}
+
+fn execute_random_step(rng: &mut ChaCha8Rng, run: &mut Run, after: Option<u64>) -> Result<()> {
+    for _ in 0..MAX_DRAWS {
+        let action = match rng.random_range(0..100) {
+            0..9 => Action::Undo,
+            9..15 => Action::Restart(pick(rng, &Role::ALL)?),
+            15..29 => Action::Evict(pick(rng, &Role::ALL)?),
+            29..37 => Action::Quit(pick(rng, &[Role::Worker, Role::Worker, Role::Web])?),
+            37..40 => Action::Fail(pick(rng, &[Role::Worker, Role::Web])?),
+            40..43 => Action::Deploy(Vec::new()),
+            _ => Action::Deploy(changes(rng, &run.project)?),
+        };
+        if run.execute(&Step { after, action })? {
+            return Ok(());
         }
     }
-    Ok(None)
+    bail!("no step is possible")
 }
 
 /// Returns the edits of a first release.
 fn shape(rng: &mut ChaCha8Rng) -> Result<Vec<Edit>> {
+    let project = Project::default();
     let mut edits = Vec::new();
-    for (role, percent) in [(Role::Database, 90), (Role::Migration, 40)] {
-        if !rng.random_ratio(percent, 100) {
-            break;
+    for (name, role, percent) in SHAPES {
+        if rng.random_ratio(percent, 100) {
+            let edit = Edit::named(name, role).context("a shape is no edit")?;
+            push_if_possible(&project, &mut edits, edit);
         }
-        edits.extend(Edit::named("add", role));
     }
 
-    let count = rng.random_range(0..=4);
-    extend(rng, &Project::default(), edits, count, |kind| {
-        kind.weights.0
-    })
+    let count = rng.random_range(0..=3);
+    extend(rng, &project, edits, count, |kind| kind.weights.0)
 }
 
-/// Returns the edits of a later release, or `None` for an undo.
-fn changes(rng: &mut ChaCha8Rng, project: &Project) -> Result<Option<Vec<Edit>>> {
-    if rng.random_ratio(1, 10) {
-        return Ok(None);
+/// Returns the edits of a later release. Most releases fix what the previous release broke.
+fn changes(rng: &mut ChaCha8Rng, project: &Project) -> Result<Vec<Edit>> {
+    let mut fixes = Vec::new();
+    for service in project.services.values() {
+        let needs_fix = service.is_broken() || service.image.behavior == Behavior::Converts;
+        if needs_fix && rng.random_ratio(9, 10) {
+            fixes.extend(Edit::named(FIX, service.role()));
+        }
     }
 
-    // Most broken releases are fixed by the next one.
-    let broken = project
-        .services
-        .iter()
-        .filter(|(_, service)| service.is_broken() && rng.random_ratio(9, 10));
-    let fixes: Vec<Edit> = broken
-        .filter_map(|(&role, _)| Edit::named(FIX, role))
-        .collect();
-    let count = *[1, 1, 1, 2, 2, 3]
-        .choose(rng)
-        .context("there is no count")?
-        - usize::from(!fixes.is_empty());
-    extend(rng, project, fixes, count, |kind| kind.weights.1).map(Some)
+    let count = pick::<usize>(rng, &[1, 1, 2, 2, 2, 3])? - usize::from(!fixes.is_empty());
+    extend(rng, project, fixes, count, |kind| kind.weights.1)
 }
 
-/// Adds so many random edits that are possible after the given ones.
+/// Adds `count` random edits that are possible after the given edits.
 fn extend(
     rng: &mut ChaCha8Rng,
     project: &Project,
@@ -130,22 +115,22 @@ fn extend(
     count: usize,
     weight: fn(&EditKind) -> u32,
 ) -> Result<Vec<Edit>> {
-    let edited = edits
-        .iter()
-        .try_fold(project.clone(), |project, edit| edit.applied_to(&project));
-    let mut project = edited.context("an edit is impossible")?;
-
     let length = edits.len() + count;
     while edits.len() < length {
         let kind = EDITS.choose_weighted(rng, weight)?;
-        let edit = Edit {
-            kind,
-            role: *kind.roles.choose(rng).context("an edit has no roles")?,
-        };
-        if let Some(edited) = edit.applied_to(&project) {
-            project = edited;
-            edits.push(edit);
-        }
+        let role = pick(rng, kind.roles)?;
+        push_if_possible(project, &mut edits, Edit { kind, role });
     }
     Ok(edits)
+}
+
+fn push_if_possible(project: &Project, edits: &mut Vec<Edit>, edit: Edit) {
+    edits.push(edit);
+    if edits::apply(project, edits).is_none() {
+        edits.pop();
+    }
+}
+
+fn pick<T: Copy>(rng: &mut ChaCha8Rng, choices: &[T]) -> Result<T> {
+    choices.choose(rng).copied().context("there is no choice")
 }

@@ -1,23 +1,22 @@
-//! Deploys random edits of random Compose projects on the core crates, and checks Orlop's promises (README.md).
+//! Deploys random edits of random Compose projects on the core crates, and checks the rules of Apps
+//! and Orlop's promises (README.md).
 
 mod checks;
 mod client;
 mod cluster;
 mod commands;
 mod edits;
-mod facts;
+mod episode;
 mod generator;
-mod known_failures;
+mod image;
 mod programs;
 mod project;
 mod run;
 mod script;
 mod shrink;
-mod violation;
 
-pub use generator::{Outcome, run_seed};
-pub use known_failures::KnownFailure;
-pub use run::{Mutations, replay};
+pub use checks::Violation;
+pub use generator::run_seed;
+pub use run::{Mutations, Outcome, replay};
 pub use script::Script;
 pub use shrink::shrink;
-pub use violation::{Promise, Violation};

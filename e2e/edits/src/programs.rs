@@ -1,26 +1,36 @@
-//! Models of the programs in containers, of their directories, and of the Services through which they are reached.
+//! Models of the programs in containers, of their files, and of the Services that lead to them.
+//!
+//! This module judges nothing. It keeps a record of each container, which the checks read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use anyhow::{Context as _, Result};
-use api_typed::app::SERVICE_LABEL;
-use api_typed::object::Object as _;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use crate::image::{Behavior, Image, Role};
+use crate::project::WRONG_PASSWORD;
 
-use crate::project::{DATA_PATH, Role, WEB_PORT};
-use crate::violation::{Promise, Violation};
-
-/// Seconds after which a program exits that cannot work.
-const CRASH_SECONDS: u64 = 1;
+/// Seconds after which a program exits that cannot work, or has nothing to do.
+const EXIT_SECONDS: u64 = 1;
 /// Seconds in which a program starts to answer.
 const START_SECONDS: u64 = 2;
 const SLOW_START_SECONDS: u64 = 20;
+const CONVERSION_SECONDS: u64 = 400;
 /// Seconds between the stop signal and the exit.
 const STOP_SECONDS: u64 = 2;
 /// Seconds for which a migration works.
 const MIGRATION_SECONDS: u64 = 10;
-/// Exit code after the stop signal.
+/// Exit code of a migration after the stop signal. All other programs then exit with 0.
 const TERMINATED: i32 = 143;
+
+/// Point in the order of events, with the state of the App at that point.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Moment {
+    order: u64,
+    pub second: u64,
+    /// Number of the last revision.
+    pub revision: i64,
+    /// Revision to which an automatic rollback returns.
+    pub rollback_to: Option<i64>,
+}
 
 /// Place of files.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -33,230 +43,273 @@ pub enum Directory {
 }
 
 /// What a pod runs. It follows from the pod alone, not from the project.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Program {
-    pub role: Role,
+    pub pod: String,
     pub service: String,
-    pub image: String,
-    /// The second argument is the host name of its database.
+    /// Name of the Job that owns the pod.
+    pub job: Option<String>,
+    pub host_name: String,
+    pub image: Image,
     pub arguments: Vec<String>,
-    pub has_variables: bool,
+    pub variables: BTreeMap<String, String>,
     pub directory: Option<Directory>,
-    version: u32,
+    /// When the pod was given to its node.
+    pub created: Moment,
 }
 
-/// Content of the directory of a database.
-#[derive(Default)]
-pub struct Files {
-    /// Greatest version of a database that has opened them.
-    pub format: u32,
-    /// Versions of the migrations that have completed.
-    pub migrations: BTreeSet<u32>,
-}
-
-/// A running program.
-pub struct Process {
-    pub program: Program,
-    state: State,
+/// One run of a program.
+pub struct Container {
+    pub program: Rc<Program>,
+    /// Present state, or the state in which the container ended.
+    pub state: State,
+    pub started: Moment,
+    /// When its pod was deleted.
+    pub stopped: Option<Moment>,
+    pub was_evicted: bool,
+    pub ended: Option<Moment>,
+    pub exit_code: Option<i32>,
     /// Time of the next change of `state`.
     due: Option<u64>,
     /// Time of the exit after the stop signal.
-    pub stops_at: Option<u64>,
-    /// Whether Services send requests to it.
+    stops_at: Option<u64>,
+    /// Whether Services send requests to the container.
     is_endpoint: bool,
 }
 
+/// What a program is doing.
 #[derive(Clone, Debug, PartialEq)]
-enum State {
+pub enum State {
     Starting,
-    Crashing,
+    Converting,
+    /// It is about to exit with this code.
+    Exiting(i32),
     Hanging,
     Answering,
-    /// A migration that waits for its database.
+    /// A migration waits for its database.
     Connecting,
-    /// A migration that is connected to the database in this pod.
-    Migrating(String),
+    /// A migration works on the database in this pod, which has this directory.
+    Migrating(String, Option<Directory>),
 }
 
-/// All processes and files.
+/// All containers and files.
 #[derive(Default)]
 pub struct Programs {
-    /// Processes by the names of their pods.
-    pub processes: BTreeMap<String, Process>,
-    pub files: BTreeMap<Directory, Files>,
-    pub violations: Vec<Violation>,
+    pub now: Moment,
+    /// Containers that run, by the names of their pods.
+    pub running: BTreeMap<String, Container>,
+    pub ended: Vec<Container>,
+    /// Compose services that Services select, by the names of the Services.
+    pub selectors: BTreeMap<String, String>,
+    /// Events for people, each with its time.
+    pub timeline: Vec<String>,
+    /// Greatest version of a packaged program that has opened each directory.
+    formats: BTreeMap<Directory, u32>,
+    /// Images whose long conversion is done.
+    converted: Vec<Image>,
     /// Exit codes that the node has not seen yet.
     exits: BTreeMap<String, i32>,
-    /// Compose services that Services select, by the names of the Services.
-    selectors: BTreeMap<String, String>,
-    /// Services that publish the web port, in the order of their creation. The first one has the port.
-    published: Vec<String>,
 }
 
 // === impl Program ===
 
 impl Program {
-    pub fn of(pod: &Pod) -> Result<Self> {
-        let spec = pod.spec.as_ref().context("a pod has no spec")?;
-        let container = spec.containers.first().context("a pod has no container")?;
-        let image = container
-            .image
-            .clone()
-            .context("a container has no image")?;
-        let version = image
-            .split([':', '-'])
-            .nth(1)
-            .context("an image has no tag")?
-            .parse()?;
-
-        let mount = container
-            .volume_mounts
-            .iter()
-            .flatten()
-            .find(|mount| mount.mount_path == DATA_PATH);
-        let volume = spec
-            .volumes
-            .iter()
-            .flatten()
-            .find(|it| mount.is_some_and(|mount| mount.name == it.name));
-        let node = spec.node_name.clone().context("a pod has no node")?;
-        let directory =
-            volume.map(
-                |volume| match (&volume.persistent_volume_claim, &volume.host_path) {
-                    (Some(claim), _) => Directory::Claim(claim.claim_name.clone()),
-                    (None, Some(host)) => Directory::Host(node, host.path.clone()),
-                    (None, None) => Directory::Pod(pod.name().to_owned()),
-                },
-            );
-
-        Ok(Self {
-            role: Role::of(&image).context("an image is unknown")?,
-            service: pod
-                .label(SERVICE_LABEL)
-                .context("a pod has no service")?
-                .to_owned(),
-            arguments: container.args.iter().flatten().cloned().collect(),
-            has_variables: container.env_from.iter().flatten().next().is_some(),
-            image,
-            directory,
-            version,
-        })
+    pub fn role(&self) -> Role {
+        self.image.role
     }
 
-    pub fn database(&self) -> Option<&str> {
+    /// Returns the host to which the program connects.
+    pub fn upstream(&self) -> Option<&str> {
         self.arguments.get(1).map(String::as_str)
+    }
+
+    pub fn has_wrong_password(&self) -> bool {
+        self.variables.contains_key(WRONG_PASSWORD)
+    }
+
+    pub fn shares_directory(&self, other: &Self) -> bool {
+        self.directory.is_some() && self.directory == other.directory
+    }
+}
+
+// === impl Container ===
+
+impl Container {
+    /// Returns whether the program exited with 0, and was not asked to.
+    pub fn has_exited_by_itself(&self) -> bool {
+        self.exit_code == Some(0) && self.stopped.is_none()
+    }
+
+    pub fn runs_at(&self, moment: Moment) -> bool {
+        self.started < moment && self.ended.is_none_or(|ended| moment < ended)
     }
 }
 
 // === impl Programs ===
 
 impl Programs {
-    pub fn observe_service(&mut self, service: &Service, is_deleted: bool) {
-        let name = service.name().to_owned();
-        let spec = service.spec.as_ref().filter(|_| !is_deleted);
-        match spec.and_then(|spec| spec.selector.as_ref()?.get(SERVICE_LABEL)) {
-            Some(selected) => self.selectors.insert(name.clone(), selected.clone()),
-            None => self.selectors.remove(&name),
-        };
-
-        let load_balancer = spec.filter(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
-        let mut ports = load_balancer
-            .into_iter()
-            .flat_map(|spec| spec.ports.iter().flatten());
-        if !ports.any(|port| port.port == i32::from(WEB_PORT)) {
-            self.published.retain(|other| *other != name);
-        } else if !self.published.contains(&name) {
-            self.published.push(name);
-        }
+    /// Adds an event to the timeline, and returns its moment.
+    pub fn log(&mut self, text: &str) -> Moment {
+        self.timeline.push(format!("{:5}s {text}", self.now.second));
+        self.tick()
     }
 
-    /// Returns the name of the Service that has the published port.
-    pub fn published(&self) -> Option<&str> {
-        self.published.first().map(String::as_str)
+    /// Returns a moment after all earlier moments.
+    pub fn tick(&mut self) -> Moment {
+        self.now.order += 1;
+        self.now
     }
 
-    /// Returns the Compose service that a Service selects.
-    pub fn selected(&self, host: &str) -> Option<&str> {
-        self.selectors.get(host).map(String::as_str)
-    }
-
-    /// Returns the pods and processes to which a Service sends requests.
-    pub fn endpoints(&self, host: &str) -> impl Iterator<Item = (&String, &Process)> {
-        let selected = self.selected(host);
-        self.processes
-            .iter()
-            .filter(move |(_, it)| it.is_endpoint && selected == Some(&it.program.service))
-    }
-
-    /// Returns whether a migration hangs, or waits for a database that does. A process that is already stopping does
-    /// not count while another migration works: `--stop-jobs` would stop that one too.
-    pub fn has_stuck_migration(&self) -> bool {
-        let is_migrating = self
-            .processes
+    /// Returns the containers to which a Service sends requests.
+    pub fn endpoints(&self, host: &str) -> Vec<&Container> {
+        let selected = self.selectors.get(host);
+        self.running
             .values()
-            .any(|it| matches!(it.state, State::Migrating(_)));
-        let has = |role, state: State| {
-            let mut relevant = self
-                .processes
-                .values()
-                .filter(|it| it.stops_at.is_none() || !is_migrating);
-            relevant.any(|it| it.program.role == role && it.state == state)
-        };
-        has(Role::Migration, State::Hanging)
-            || has(Role::Migration, State::Connecting) && has(Role::Database, State::Hanging)
+            .filter(|container| {
+                container.is_endpoint && selected == Some(&container.program.service)
+            })
+            .collect()
     }
 
-    /// Returns whether the process of a deleted pod still has the directory of a program. Nodes wait for its end.
+    /// Returns whether a program has files of a later version.
+    pub fn is_too_old(&self, program: &Program) -> bool {
+        let format = program
+            .directory
+            .as_ref()
+            .and_then(|directory| self.formats.get(directory));
+        format.is_some_and(|format| *format > program.image.version)
+    }
+
+    /// Returns whether a program cannot work, whatever the other programs do.
+    pub fn is_defective(&self, program: &Program) -> bool {
+        program.image.behavior.is_broken()
+            || program.has_wrong_password()
+            || self.is_too_old(program)
+    }
+
+    /// Returns a task that hangs, or waits for a database that is not about to answer.
+    pub fn stuck_task(&self) -> Option<&Container> {
+        let will_answer = |host: Option<&str>| {
+            self.running.values().any(|other| {
+                host == Some(other.program.service.as_str())
+                    && matches!(other.state, State::Starting | State::Answering)
+            })
+        };
+        self.running.values().find(|container| {
+            let is_stuck = match container.state {
+                State::Hanging => true,
+                State::Connecting => !will_answer(container.program.upstream()),
+                _ => false,
+            };
+            is_stuck && container.program.job.is_some() && container.stopped.is_none()
+        })
+    }
+
+    /// Returns whether a deleted pod still uses the directory of a program. Nodes wait for its end.
     pub fn has_stopping_writer(&self, program: &Program) -> bool {
-        let mut stopping = self
-            .processes
+        self.running
             .values()
-            .filter(|process| process.stops_at.is_some());
-        program.directory.is_some()
-            && stopping.any(|process| process.program.directory == program.directory)
+            .any(|other| other.stopped.is_some() && other.program.shares_directory(program))
+    }
+
+    /// Returns whether a program is stopping, or is in the middle of work that will end.
+    pub fn is_working(&self) -> bool {
+        self.running.values().any(|container| {
+            container.stopped.is_some()
+                || matches!(container.state, State::Converting | State::Migrating(..))
+        })
     }
 
     pub fn answers(&self, pod: &str) -> bool {
-        self.processes
+        self.running
             .get(pod)
-            .is_some_and(|process| process.state == State::Answering)
+            .is_some_and(|container| container.state == State::Answering)
     }
 
-    pub fn start(&mut self, pod: &str, program: Program, now: u64) {
-        let (state, seconds) = match program.role {
-            _ if program.image.contains("crashes") => (State::Crashing, Some(CRASH_SECONDS)),
-            _ if program.image.contains("hangs") => (State::Hanging, None),
-            Role::Database if !self.open_files(&program) => (State::Crashing, Some(CRASH_SECONDS)),
-            _ if program.image.contains("slow") => (State::Starting, Some(SLOW_START_SECONDS)),
-            Role::Migration => (State::Connecting, None),
-            // Nothing connects to them, so a start that takes time would only add reconciles.
-            Role::Cache | Role::Backup => (State::Answering, None),
-            Role::Web | Role::Worker | Role::Database => (State::Starting, Some(START_SECONDS)),
+    pub fn start(&mut self, program: &Rc<Program>) {
+        let (state, seconds) = self.first_state(program);
+        // Even a program that fails afterwards has upgraded its files.
+        if let Some(directory) = &program.directory
+            && program.image.is_packaged
+        {
+            let format = self.formats.entry(directory.clone()).or_default();
+            *format = program.image.version.max(*format);
+        }
+
+        let Program {
+            pod,
+            image,
+            directory,
+            ..
+        } = program.as_ref();
+        let started = self.log(&format!(
+            "  {pod} starts {image} on {directory:?}: {state:?}"
+        ));
+        let container = Container {
+            program: Rc::clone(program),
+            state,
+            started,
+            stopped: None,
+            was_evicted: false,
+            ended: None,
+            exit_code: None,
+            due: seconds.map(|seconds| started.second + seconds),
+            stops_at: None,
+            is_endpoint: false,
         };
-        let due = seconds.map(|seconds| now + seconds);
-        self.processes.insert(
-            pod.to_owned(),
-            Process {
-                program,
-                state,
-                due,
-                stops_at: None,
-                is_endpoint: false,
-            },
-        );
+        self.running.insert(pod.clone(), container);
     }
 
-    /// Sends the stop signal at a time. The pod stops being an endpoint at once.
-    pub fn stop(&mut self, pod: &str, signal_at: u64) {
-        if let Some(process) = self.processes.get_mut(pod) {
-            process.is_endpoint = false;
-            process.stops_at = Some(signal_at + STOP_SECONDS);
+    /// Returns the state in which a program begins, and for how many seconds that state lasts.
+    fn first_state(&self, program: &Program) -> (State, Option<u64>) {
+        let role = program.role();
+        if self.is_too_old(program) || (program.has_wrong_password() && role != Role::Web) {
+            return (State::Exiting(1), Some(EXIT_SECONDS));
+        }
+
+        match (program.image.behavior, role) {
+            (Behavior::Crashes, _) => (State::Exiting(1), Some(EXIT_SECONDS)),
+            (Behavior::Exits, _) => (State::Exiting(0), Some(EXIT_SECONDS)),
+            (Behavior::Hangs, _) => (State::Hanging, None),
+            (Behavior::Slow, _) => (State::Starting, Some(SLOW_START_SECONDS)),
+            (Behavior::Converts, _) if !self.converted.contains(&program.image) => {
+                (State::Converting, Some(CONVERSION_SECONDS))
+            }
+            (_, Role::Migration) => (State::Connecting, None),
+            (_, Role::Proxy | Role::Backup) => (State::Answering, None),
+            (_, Role::Web | Role::Worker | Role::Database) => {
+                (State::Starting, Some(START_SECONDS))
+            }
         }
     }
 
+    /// Sends the stop signal after `delay` seconds. The pod stops being an endpoint at once.
+    pub fn stop(&mut self, pod: &str, delay: u64, is_evicted: bool) {
+        let now = self.log(&format!("  {pod} is deleted"));
+        if let Some(container) = self.running.get_mut(pod) {
+            container.is_endpoint = false;
+            container.stopped = Some(now);
+            container.was_evicted = is_evicted;
+            container.stops_at = Some(now.second + delay + STOP_SECONDS);
+        }
+    }
+
+    /// Lets the programs of a role exit now, if they answer. Returns whether there was such a program.
+    pub fn exit(&mut self, role: Role, code: i32) -> bool {
+        let mut is_found = false;
+        for container in self.running.values_mut() {
+            if container.program.role() == role && container.state == State::Answering {
+                container.state = State::Exiting(code);
+                container.due = Some(self.now.second);
+                is_found = true;
+            }
+        }
+        is_found
+    }
+
     pub fn set_ready(&mut self, pod: &str, is_ready: bool) {
-        if let Some(process) = self.processes.get_mut(pod) {
-            process.is_endpoint = is_ready;
+        if let Some(container) = self.running.get_mut(pod) {
+            container.is_endpoint = is_ready;
         }
     }
 
@@ -264,121 +317,98 @@ impl Programs {
         self.exits.remove(pod)
     }
 
-    /// Returns the next time at which a process changes.
+    /// Returns the next time at which a container changes.
     pub fn timer(&self) -> Option<u64> {
-        self.processes
+        self.running
             .values()
-            .flat_map(|process| [process.due, process.stops_at])
+            .flat_map(|container| [container.due, container.stops_at])
             .flatten()
             .min()
     }
 
     /// Makes the changes that are due. Databases come first, so that a tie is no failure.
     pub fn advance(&mut self, now: u64) {
+        self.now.second = now;
         let is_due = |time: Option<u64>| time.is_some_and(|time| time <= now);
-        let due = self
-            .processes
-            .iter()
-            .filter(|(_, it)| is_due(it.due) || is_due(it.stops_at));
-        let mut due: Vec<_> = due
-            .map(|(pod, it)| (it.program.role != Role::Database, pod.clone()))
-            .collect();
+        let mut due = Vec::new();
+        for (pod, container) in &self.running {
+            if is_due(container.due) || is_due(container.stops_at) {
+                due.push((container.program.role(), pod.clone()));
+            }
+        }
         due.sort();
 
-        for (_, pod) in due {
-            let Some(mut process) = self.processes.remove(&pod) else {
+        for (role, pod) in due {
+            let Some(mut container) = self.running.remove(&pod) else {
                 continue;
             };
-            let exit = if is_due(process.due) {
-                self.proceed(&mut process)
-            } else {
-                None
-            };
-            let Some(code) = exit.or(is_due(process.stops_at).then_some(TERMINATED)) else {
-                self.processes.insert(pod, process);
-                continue;
-            };
-            if code == TERMINATED && matches!(process.state, State::Migrating(_)) {
-                self.violations
-                    .push(Promise::Data.violated("a running migration is killed"));
+            if is_due(container.due) {
+                container.exit_code = self.proceed(&mut container);
             }
-            self.exits.insert(pod, code);
+            if container.exit_code.is_none() && is_due(container.stops_at) {
+                container.exit_code = Some(if role == Role::Migration {
+                    TERMINATED
+                } else {
+                    0
+                });
+            }
+
+            if let Some(code) = container.exit_code {
+                container.ended = Some(self.log(&format!("  {pod} exits with {code}")));
+                self.ended.push(container);
+                self.exits.insert(pod, code);
+            } else {
+                self.running.insert(pod, container);
+            }
         }
     }
 
     /// Lets the migrations begin whose database answers.
-    pub fn connect_migrations(&mut self, now: u64) {
-        let waiting = self
-            .processes
-            .iter()
-            .filter(|(_, process)| process.state == State::Connecting);
-        let connection =
-            |(pod, it): (&String, &Process)| Some((pod.clone(), self.connect(&it.program)?));
-        for (pod, database) in waiting.filter_map(connection).collect::<Vec<_>>() {
-            if let Some(process) = self.processes.get_mut(&pod) {
-                process.state = State::Migrating(database);
-                process.due = Some(now + MIGRATION_SECONDS);
+    pub fn connect_migrations(&mut self) {
+        let mut connections = Vec::new();
+        for (pod, container) in &self.running {
+            if container.state == State::Connecting
+                && let Some(database) = self.connect(&container.program)
+            {
+                let state = State::Migrating(database.pod.clone(), database.directory.clone());
+                connections.push((pod.clone(), state));
+            }
+        }
+
+        for (pod, state) in connections {
+            if let Some(container) = self.running.get_mut(&pod) {
+                container.state = state;
+                container.due = Some(self.now.second + MIGRATION_SECONDS);
             }
         }
     }
 
-    /// Returns the pod of a database that answers a program.
-    fn connect(&self, program: &Program) -> Option<String> {
-        let mut endpoints = self.endpoints(program.database()?);
-        endpoints
-            .find(|(_, process)| process.state == State::Answering)
-            .map(|(pod, _)| pod.clone())
+    /// Returns the database that answers a program.
+    fn connect(&self, program: &Program) -> Option<&Program> {
+        let endpoints = self.endpoints(program.upstream()?);
+        let database = endpoints
+            .into_iter()
+            .find(|container| container.state == State::Answering)?;
+        Some(database.program.as_ref())
     }
 
-    /// Ends the current state of a process. Returns its exit code if it exits.
-    fn proceed(&mut self, process: &mut Process) -> Option<i32> {
-        let program = &process.program;
-        process.due = None;
-        match &process.state {
-            State::Starting if program.database().is_none() || self.connect(program).is_some() => {
-                process.state = State::Answering;
+    /// Ends the present state of a container. Returns its exit code if it exits.
+    fn proceed(&mut self, container: &mut Container) -> Option<i32> {
+        let program = &container.program;
+        container.due = None;
+        if container.state == State::Converting {
+            self.converted.push(program.image);
+            container.state = State::Starting;
+        }
+
+        match &container.state {
+            State::Starting if program.upstream().is_none() || self.connect(program).is_some() => {
+                container.state = State::Answering;
                 None
             }
-            State::Migrating(database) => {
-                let Some(database) = self.processes.get(database) else {
-                    self.violations
-                        .push(Promise::Data.violated("db is stopped under a running migration"));
-                    return Some(1);
-                };
-                let files = database
-                    .program
-                    .directory
-                    .as_ref()
-                    .and_then(|it| self.files.get_mut(it));
-                files
-                    .into_iter()
-                    .for_each(|files| files.migrations.extend([program.version]));
-                Some(0)
-            }
+            State::Migrating(database, _) if self.answers(database) => Some(0),
+            State::Exiting(code) => Some(*code),
             _ => Some(1),
         }
-    }
-
-    /// Opens and upgrades the files of a database. Returns `false` if they are of a later version.
-    fn open_files(&mut self, program: &Program) -> bool {
-        let Some(directory) = &program.directory else {
-            return true;
-        };
-        let files = self.files.entry(directory.clone()).or_default();
-        if files.format > program.version {
-            return false;
-        }
-        files.format = program.version;
-
-        // A lock file with a process ID excludes nothing across containers.
-        let is_writer = |other: &Process| {
-            let has_opened = matches!(other.state, State::Starting | State::Answering);
-            has_opened && other.program.directory == program.directory
-        };
-        if self.processes.values().any(is_writer) {
-            self.violations
-                .push(Promise::Data.violated("two databases have one directory"));
-        }
-        true
     }
 }

@@ -1,164 +1,139 @@
 //! Model of a Compose project, and its Compose file.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde_json::{Map, Value, json};
 
-/// Port that the web service publishes.
-pub const WEB_PORT: u16 = 8080;
+use crate::image::{Behavior, Image, Role};
+
+/// Port that the images of the proxy, the web service and the database expose.
+pub const PORT: u16 = 8080;
 /// Directory in which the database and the web service keep their data.
 pub const DATA_PATH: &str = "/data";
-
-/// Program of a service. A project has at most one service of each role.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Role {
-    Web,
-    Database,
-    Cache,
-    Worker,
-    Migration,
-    /// Mounts the volumes of the other services.
-    Backup,
-}
-
-/// A service, by its settings. The edits name their values.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Service {
-    /// Number of renames of the service.
-    pub name: u32,
-    /// Tag of the image. For the database, it is also the format of its files.
-    pub image: u32,
-    pub variable: u32,
-    pub command: u32,
-    /// Number of renames of its named volume.
-    pub volume: u32,
-    /// `none`, `named`, `host`, `anonymous`, or `image` for the image's `VOLUME`.
-    pub storage: &'static str,
-    /// `sound`, `slow`, `crashes` or `hangs`.
-    pub behavior: &'static str,
-    pub healthcheck: bool,
-    pub restart: bool,
-    pub start_first: bool,
-    /// Whether others depend on it without a condition.
-    pub plain: bool,
-}
+/// Variable that breaks a program: a web service answers with errors, and other programs crash.
+pub const WRONG_PASSWORD: &str = "WRONG_PASSWORD";
 
 /// A project. It always has a web service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Project {
     pub services: BTreeMap<Role, Service>,
+    /// Whether requests arrive through the gateway, instead of a published port.
+    pub has_route: bool,
 }
 
-// === impl Role ===
-
-impl Role {
-    pub const ALL: [Self; 6] = [
-        Self::Web,
-        Self::Database,
-        Self::Cache,
-        Self::Worker,
-        Self::Migration,
-        Self::Backup,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Web => "web",
-            Self::Database => "db",
-            Self::Cache => "cache",
-            Self::Worker => "worker",
-            Self::Migration => "migration",
-            Self::Backup => "backup",
-        }
-    }
-
-    /// Returns the role whose name begins the name of a service, a workload or an image.
-    pub fn of(name: &str) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|role| name.starts_with(role.name()))
-    }
-
-    fn dependencies(self) -> &'static [Self] {
-        match self {
-            Self::Web => &[Self::Database, Self::Cache, Self::Migration],
-            Self::Worker | Self::Migration => &[Self::Database],
-            Self::Database | Self::Cache | Self::Backup => &[],
-        }
-    }
+/// A service, by its settings.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Service {
+    pub image: Image,
+    /// Numbers of the changes of its name, a variable, its command, and the name of its volume.
+    pub renames: u32,
+    pub variable: u32,
+    pub command: u32,
+    pub volume_renames: u32,
+    pub storage: Storage,
+    pub rollback: Rollback,
+    pub has_wrong_password: bool,
+    pub has_healthcheck: bool,
+    /// Whether it has `restart`: `on-failure` for a migration, and otherwise `unless-stopped`.
+    pub has_restart: bool,
+    pub starts_first: bool,
+    /// Whether other services depend on it without a condition.
+    pub is_plain_dependency: bool,
+    pub is_replicated_job: bool,
 }
 
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
+/// Place of the data of a service.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Storage {
+    None,
+    Named,
+    Host,
+    Anonymous,
+    /// The `VOLUME` of its image.
+    Image,
+}
+
+/// Value of `x-orlop.rollback`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Rollback {
+    Default,
+    Always,
+    Never,
 }
 
 // === impl Service ===
 
 impl Service {
     pub fn new(role: Role) -> Self {
+        let is_database = role == Role::Database;
         Self {
-            name: 0,
-            image: 1,
+            image: Image {
+                role,
+                version: 1,
+                behavior: Behavior::Sound,
+                is_packaged: is_database,
+                has_volume: false,
+            },
+            renames: 0,
             variable: 0,
             command: 0,
-            volume: 0,
-            storage: if role == Role::Database {
-                "named"
+            volume_renames: 0,
+            storage: if is_database {
+                Storage::Named
             } else {
-                "none"
+                Storage::None
             },
-            behavior: "sound",
-            healthcheck: role == Role::Database,
-            restart: role != Role::Migration,
-            start_first: false,
-            plain: false,
+            rollback: Rollback::Default,
+            has_wrong_password: false,
+            has_healthcheck: is_database,
+            has_restart: !matches!(role, Role::Migration | Role::Worker),
+            starts_first: false,
+            is_plain_dependency: false,
+            is_replicated_job: false,
         }
     }
 
+    pub fn role(&self) -> Role {
+        self.image.role
+    }
+
+    pub fn name(&self) -> String {
+        numbered(self.role().name(), self.renames)
+    }
+
+    /// Returns whether the project declares a task (rule 2).
+    pub fn is_task(&self) -> bool {
+        self.role() == Role::Migration && (self.is_replicated_job || !self.is_plain_dependency)
+    }
+
+    /// Returns whether the program starts again after it exited with 0 (rule 1).
+    pub fn always_restarts(&self) -> bool {
+        self.has_restart && self.role() != Role::Migration
+    }
+
     pub fn is_broken(&self) -> bool {
-        matches!(self.behavior, "crashes" | "hangs")
+        let loops = self.image.behavior == Behavior::Exits && self.always_restarts();
+        self.image.behavior.is_broken() || self.has_wrong_password || loops
     }
 
-    /// Returns the names and values of all settings.
-    pub fn settings(&self) -> [(&'static str, String); 11] {
-        [
-            ("name", self.name.to_string()),
-            ("image", self.image.to_string()),
-            ("variable", self.variable.to_string()),
-            ("command", self.command.to_string()),
-            ("volume", self.volume.to_string()),
-            ("storage", self.storage.to_owned()),
-            ("behavior", self.behavior.to_owned()),
-            ("healthcheck", self.healthcheck.to_string()),
-            ("restart", self.restart.to_string()),
-            ("start-first", self.start_first.to_string()),
-            ("plain", self.plain.to_string()),
-        ]
-    }
-
-    pub fn name(&self, role: Role) -> String {
-        numbered(role.name(), self.name)
-    }
-
-    /// Returns the reference of the image, which determines what the program does: `ROLE:TAG-BEHAVIOR[-volume]`.
-    pub fn image(&self, role: Role) -> String {
-        let volume = if self.storage == "image" {
-            "-volume"
-        } else {
-            ""
-        };
-        format!("{role}:{}-{}{volume}", self.image, self.behavior)
+    pub fn variables(&self) -> BTreeMap<String, String> {
+        let mut variables = BTreeMap::new();
+        if self.variable > 0 {
+            variables.insert("SETTING".to_owned(), self.variable.to_string());
+        }
+        if self.has_wrong_password {
+            variables.insert(WRONG_PASSWORD.to_owned(), "1".to_owned());
+        }
+        variables
     }
 
     /// Returns the named volume or the path of the host that has its data.
-    fn source(&self, role: Role) -> Option<String> {
+    pub fn source(&self) -> Option<String> {
+        let role = self.role();
         match self.storage {
-            "named" => Some(numbered(&format!("{role}-data"), self.volume)),
-            "host" => Some(format!("/srv/{role}")),
-            _ => None,
+            Storage::Named => Some(numbered(&format!("{role}-data"), self.volume_renames)),
+            Storage::Host => Some(format!("/srv/{role}")),
+            Storage::None | Storage::Anonymous | Storage::Image => None,
         }
     }
 }
@@ -169,138 +144,127 @@ impl Default for Project {
     fn default() -> Self {
         Self {
             services: BTreeMap::from([(Role::Web, Service::new(Role::Web))]),
+            has_route: false,
         }
     }
 }
 
 impl Project {
-    /// Returns whether `docker compose up` would run all services, given files that the database can read.
-    pub fn is_sound(&self) -> bool {
-        // A worker exits if its database does not answer yet, so it must wait for that, or be restarted.
-        let may_be_early = self
-            .services
-            .get(&Role::Database)
-            .is_some_and(|it| it.plain || !it.healthcheck);
-        let stays_down = may_be_early
-            && self
-                .services
-                .get(&Role::Worker)
-                .is_some_and(|it| !it.restart);
-        !stays_down && !self.services.values().any(Service::is_broken)
+    pub fn service(&self, role: Role) -> Option<&Service> {
+        self.services.get(&role)
     }
 
-    /// Returns whether both projects have a service, with the same settings and arguments.
-    pub fn has_same(&self, role: Role, other: &Self) -> bool {
-        let (Some(own), Some(others)) = (self.services.get(&role), other.services.get(&role))
-        else {
-            return false;
-        };
-        // `plain` is written in the services that depend on this one.
-        let has_same_settings = *own
-            == Service {
-                plain: own.plain,
-                ..others.clone()
-            };
-        has_same_settings && self.command(role, own) == other.command(role, others)
+    /// Returns the role of the service that has the route or the published port.
+    pub fn entrance(&self) -> Role {
+        if self.services.contains_key(&Role::Proxy) {
+            Role::Proxy
+        } else {
+            Role::Web
+        }
     }
 
-    /// Returns the Compose file. It is JSON, which is also YAML.
-    pub fn file(&self) -> String {
-        let mut services = Map::new();
-        let mut volumes = Map::new();
-        for (&role, service) in &self.services {
-            services.insert(service.name(role), self.definition(role));
-            if service.storage == "named" {
-                volumes.extend(service.source(role).map(|name| (name, json!({}))));
+    /// Returns whether a service is ready only when it answers (rule 5).
+    pub fn is_probed(&self, service: &Service) -> bool {
+        service.has_healthcheck || (self.has_route && service.role() == self.entrance())
+    }
+
+    /// Returns the arguments of a program. The second argument is the host to which it connects.
+    pub fn command(&self, service: &Service) -> Vec<String> {
+        let mut command = vec![numbered("run", service.command)];
+        if let Some(upstream) = service.role().upstream() {
+            command.extend(self.service(upstream).map(Service::name));
+        }
+        command
+    }
+
+    /// Returns the content of the Compose file.
+    pub fn file(&self) -> Value {
+        let mut file = json!({});
+        for service in self.services.values() {
+            file["services"][service.name()] = self.definition(service);
+            if let (Storage::Named, Some(volume)) = (service.storage, service.source()) {
+                file["volumes"][volume] = json!({});
             }
         }
-        json!({"services": services, "volumes": volumes}).to_string()
+
+        // The controller polls the gateway during an observation, which would dominate the run.
+        if self.has_route {
+            file["x-orlop"]["rollout"]["observation"] = json!("20s");
+        }
+        file
     }
 
-    /// Returns the definition of a service in the Compose file, or null.
-    fn definition(&self, role: Role) -> Value {
-        let Some(service) = self.services.get(&role) else {
-            return Value::Null;
-        };
-        let mut definition =
-            json!({"image": service.image(role), "command": self.command(role, service)});
+    fn definition(&self, service: &Service) -> Value {
+        let mut definition = json!({
+            "image": service.image.to_string(),
+            "command": self.command(service),
+            "environment": service.variables(),
+            "volumes": self.mounts(service),
+            "depends_on": self.dependencies(service.role()),
+        });
 
-        let mounts = self.mounts(role, service);
-        let dependencies = self.dependencies(role);
-        let restart = if role == Role::Migration {
-            "on-failure"
-        } else {
-            "unless-stopped"
-        };
-        let optional = [
-            ("volumes", !mounts.is_empty(), json!(mounts)),
-            ("depends_on", !dependencies.is_empty(), dependencies.into()),
-            (
-                "ports",
-                role == Role::Web,
-                json!([format!("{WEB_PORT}:{WEB_PORT}")]),
-            ),
-            (
-                "environment",
-                service.variable > 0,
-                json!({"SETTING": service.variable}),
-            ),
-            (
-                "healthcheck",
-                service.healthcheck,
-                json!({"test": ["CMD", "check"]}),
-            ),
-            ("restart", service.restart, restart.into()),
-            (
-                "deploy",
-                service.start_first,
-                json!({"update_config": {"order": "start-first"}}),
-            ),
-        ];
-        for (key, _, value) in optional.into_iter().filter(|(_, is_set, _)| *is_set) {
-            definition[key] = value;
+        if service.role() == self.entrance() {
+            if self.has_route {
+                definition["x-orlop"] = json!({"host": "shop.internal", "port": PORT});
+            } else {
+                definition["ports"] = json!([format!("{PORT}:{PORT}")]);
+            }
+        }
+        if service.has_healthcheck {
+            definition["healthcheck"] = json!({"test": ["CMD", "check"]});
+        }
+        if service.always_restarts() {
+            definition["restart"] = json!("unless-stopped");
+        } else if service.has_restart {
+            definition["restart"] = json!("on-failure");
+        }
+        if service.starts_first {
+            definition["deploy"]["update_config"]["order"] = json!("start-first");
+        }
+        if service.is_replicated_job {
+            definition["deploy"]["mode"] = json!("replicated-job");
+        }
+        match service.rollback {
+            Rollback::Default => {}
+            Rollback::Always => definition["x-orlop"]["rollback"] = json!("always"),
+            Rollback::Never => definition["x-orlop"]["rollback"] = json!("never"),
         }
         definition
     }
 
-    /// Returns the arguments of a program. The second one is the host name of its database.
-    pub fn command(&self, role: Role, service: &Service) -> Vec<String> {
-        let database = self.services.get(&Role::Database);
-        let database = database.filter(|_| role.dependencies().contains(&Role::Database));
-        let host = database.map(|database| database.name(Role::Database));
-        [numbered("run", service.command)]
-            .into_iter()
-            .chain(host)
-            .collect()
-    }
-
-    fn mounts(&self, role: Role, service: &Service) -> Vec<String> {
-        if role == Role::Backup {
-            let mount = |(&role, other): (&Role, &Service)| {
-                Some(format!("{}:/{role}:ro", other.source(role)?))
-            };
-            return self.services.iter().filter_map(mount).collect();
+    fn mounts(&self, service: &Service) -> Vec<String> {
+        if service.role() == Role::Backup {
+            let mount = |other: &Service| Some(format!("{}:/{}:ro", other.source()?, other.role()));
+            return self.services.values().filter_map(mount).collect();
         }
 
-        match service.source(role) {
+        match service.source() {
             Some(source) => vec![format!("{source}:{DATA_PATH}")],
-            None if service.storage == "anonymous" => vec![DATA_PATH.to_owned()],
+            None if service.storage == Storage::Anonymous => vec![DATA_PATH.to_owned()],
             None => Vec::new(),
         }
     }
 
     fn dependencies(&self, role: Role) -> Map<String, Value> {
-        let entry = |&other: &Role| {
-            let service = self.services.get(&other)?;
-            let condition = match other {
-                _ if service.plain => "service_started",
-                Role::Migration => "service_completed_successfully",
-                _ if service.healthcheck => "service_healthy",
-                _ => "service_started",
+        let mut roles = Vec::from_iter(role.upstream());
+        if role == Role::Web {
+            roles.push(Role::Migration);
+        }
+
+        let mut dependencies = Map::new();
+        for other in roles.into_iter().filter_map(|role| self.service(role)) {
+            let condition = if other.is_plain_dependency {
+                "service_started"
+            } else if other.role() == Role::Migration {
+                "service_completed_successfully"
+            } else if other.has_healthcheck {
+                "service_healthy"
+            } else {
+                "service_started"
             };
-            Some((service.name(other), json!({"condition": condition})))
-        };
-        role.dependencies().iter().filter_map(entry).collect()
+            dependencies.insert(other.name(), json!({"condition": condition}));
+        }
+        dependencies
     }
 }
 

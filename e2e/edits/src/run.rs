@@ -1,90 +1,74 @@
-//! Runs releases on a cluster, and collects the violations of promises.
+//! Runs steps on a cluster, and the checks after each episode.
 
-use std::collections::BTreeMap;
-
-use anyhow::{Context as _, Result, bail};
-use api_typed::app::{AppSpec, KeptService, ObjectId, Phase, Revision, WorkloadState};
+use anyhow::{Context as _, Result, ensure};
+use api_typed::app::{Phase, Revision};
 use client_core::writes::ApiWrite;
-use command_plan::{Impact, Plan};
-use compose_core::Change;
+use command_plan::Plan;
 use serde_json::Value;
 
-use crate::checks::Ended;
+use crate::checks::{self, Violation};
 use crate::client::Client;
 use crate::cluster::Cluster;
-use crate::commands;
-use crate::facts::Facts;
-use crate::known_failures::KnownFailure;
-use crate::project::{Project, Role};
-use crate::script::{Release, Script};
-use crate::violation::Violation;
+use crate::commands::{self, Command};
+use crate::edits;
+use crate::episode::{Episode, Record};
+use crate::programs::Moment;
+use crate::project::Project;
+use crate::script::{Action, Script, Step};
 
-/// Seconds after which a rollout and its rollback must have ended.
-const MAX_ROLLOUT_SECONDS: u64 = 7200;
-/// Seconds after the end of a rollout in which the last pods stop.
-const STOP_SECONDS: u64 = 5;
+/// Seconds after which the cluster must have settled.
+const MAX_EPISODE_SECONDS: u64 = 7200;
+/// Seconds for which a settled cluster is watched.
+const QUIET_SECONDS: u64 = 5;
+/// The same if a release has failed, because the release can resume.
+const RESUME_SECONDS: u64 = 60;
+/// The same if a program can still recover, which may take a whole backoff.
+const RECOVERY_SECONDS: u64 = 400;
 
-/// Deliberate bugs, which show that the checks find them.
+/// Deliberate bugs, which show that the checks can fail.
 #[derive(Clone, Copy)]
 pub struct Mutations {
+    /// Changes each Compose file before Orlop reads it.
+    pub file: fn(&mut Value),
     /// Changes each plan.
     pub plan: fn(&mut Plan),
+    /// Changes the `spec` of the App in each write of a command.
+    pub spec: fn(&mut Value),
     /// Changes each write of the controllers.
     pub write: fn(&mut ApiWrite),
 }
 
-/// A release that is possible now.
-pub struct Prepared {
-    pub facts: Facts,
-    project: Project,
-    /// Content of the App, and its Secrets.
-    spec: AppSpec,
-    secrets: Vec<Value>,
+/// Result of a run.
+pub struct Outcome {
+    /// The steps that were executed.
+    pub script: Script,
+    /// Violations, each once.
+    pub violations: Vec<Violation>,
+    /// Steps, plans, containers and phases, each with its time.
+    pub timeline: Vec<String>,
 }
 
 /// A cluster, and the developer's project.
-pub struct Run<'a> {
+pub struct Run {
     pub project: Project,
-    /// Violations that no known failure tolerates, each once.
-    pub violations: Vec<Violation>,
-    /// Commands, plans, results and violations, each with its time.
-    pub timeline: Vec<String>,
     cluster: Cluster,
     client: Client,
-    known: &'a [KnownFailure],
-    mutate_plan: fn(&mut Plan),
-    /// Project of each revision.
-    revisions: BTreeMap<i64, Project>,
-    /// Projects of which pods may run.
-    running: Vec<Project>,
-    /// Plans and facts of the commands since the last rollout has ended.
-    plans: Vec<Plan>,
-    facts: Vec<Facts>,
-    /// Services that the last rollout has applied, but not made ready.
-    unfinished: Vec<String>,
-    /// Data loss that was confirmed for a revision which has failed without a rollback. Its old pods may still run.
-    confirmed: Vec<Impact>,
+    mutations: Mutations,
+    script: Script,
+    records: Vec<Record>,
+    /// Beginning of the episode that has not ended.
+    began: Option<Moment>,
+    violations: Vec<Violation>,
 }
 
-/// Runs a script. Returns its violations that `known` does not tolerate, and its timeline.
+/// Runs a script.
 ///
 /// # Errors
-/// If a release is impossible or avoided, or the cluster does something that is not modelled.
-pub fn replay(
-    script: &Script,
-    known: &[KnownFailure],
-    mutations: Mutations,
-) -> Result<(Vec<Violation>, Vec<String>)> {
-    let mut run = Run::new(known, mutations)?;
-    for release in &script.releases {
-        run.wait(release.after)?;
-        let prepared = run
-            .prepare(release)?
-            .with_context(|| format!("`{release}` is impossible"))?;
-        run.execute(release, prepared)?;
-    }
-    run.wait(None)?;
-    Ok((run.violations, run.timeline))
+/// If the cluster cannot be set up.
+pub fn replay(script: &Script, mutations: Mutations) -> Result<Outcome> {
+    let mut run = Run::new(mutations)?;
+    let result = run.follow(script);
+    Ok(run.finish(result))
 }
 
 // === impl Mutations ===
@@ -92,7 +76,9 @@ pub fn replay(
 impl Default for Mutations {
     fn default() -> Self {
         Self {
+            file: |_| {},
             plan: |_| {},
+            spec: |_| {},
             write: |_| {},
         }
     }
@@ -100,280 +86,227 @@ impl Default for Mutations {
 
 // === impl Run ===
 
-impl<'a> Run<'a> {
-    pub fn new(known: &'a [KnownFailure], mutations: Mutations) -> Result<Self> {
+impl Run {
+    pub fn new(mutations: Mutations) -> Result<Self> {
         Ok(Self {
             project: Project::default(),
-            violations: Vec::new(),
-            timeline: Vec::new(),
             cluster: Cluster::new(mutations.write)?,
             client: Client::default(),
-            known,
-            mutate_plan: mutations.plan,
-            revisions: BTreeMap::new(),
-            running: Vec::new(),
-            plans: Vec::new(),
-            facts: Vec::new(),
-            unfinished: Vec::new(),
-            confirmed: Vec::new(),
+            mutations,
+            script: Script::default(),
+            records: Vec::new(),
+            began: None,
+            violations: Vec::new(),
         })
     }
 
-    /// Returns the project and the facts of a release. `None` if it is impossible, or a known failure avoids it.
-    pub fn prepare(&self, release: &Release) -> Result<Option<Prepared>> {
-        let (project, undone) = if let Some(edits) = &release.edits {
-            let edited = edits
-                .iter()
-                .try_fold(self.project.clone(), |project, edit| {
-                    edit.applied_to(&project)
-                });
-            let Some(project) = edited else {
-                return Ok(None);
-            };
-            (project, None)
-        } else {
-            // The developer also reverts the files.
-            let Some((number, spec)) = commands::undo(&self.cluster)? else {
-                return Ok(None);
-            };
-            (
-                self.revisions
-                    .get(&number)
-                    .context("a revision is unknown")?
-                    .clone(),
-                Some(spec),
-            )
-        };
-
-        let mut facts = Facts::of(&self.running, &project);
-        facts.add_if(undone.is_some(), "undo");
-        facts.add_if(!self.plans.is_empty(), "overlap");
-        facts.add_if(!self.is_sound(&project), "unsound");
-        facts.add_if(
-            self.last_revision()
-                .is_some_and(|last| last.phase.has_failed()),
-            "after-failure",
-        );
-        facts.add_if(
-            self.cluster
-                .app
-                .as_ref()
-                .is_some_and(|app| app.spec.rollback_to.is_some()),
-            "after-undo",
-        );
-        for role in Role::ALL {
-            let is_repeated = self
-                .revisions
-                .values()
-                .any(|earlier| earlier.has_same(role, &project));
-            facts.add_if(is_repeated, &format!("repeated.{role}"));
-
-            for process in self.cluster.programs.processes.values() {
-                let has_role = process.program.role == role;
-                facts.add_if(has_role, &format!("running.{role}"));
-                facts.add_if(
-                    has_role && process.stops_at.is_some(),
-                    &format!("stopping.{role}"),
-                );
-            }
-        }
-
-        let is_avoided = self.known.iter().any(|known| known.avoids(&facts));
-        if is_avoided {
-            return Ok(None);
-        }
-
-        let content = match undone {
-            Some(spec) => Some((spec, Vec::new())),
-            None => commands::translate(&self.cluster, &project)?,
-        };
-        Ok(content.map(|(spec, secrets)| Prepared {
-            facts,
-            project,
-            spec,
-            secrets,
-        }))
+    pub fn has_violations(&self) -> bool {
+        !self.violations.is_empty()
     }
 
-    /// Runs the command of a release, without waiting for its rollout.
-    pub fn execute(&mut self, release: &Release, prepared: Prepared) -> Result<()> {
-        let Prepared {
-            facts,
-            project,
-            mut spec,
-            secrets,
-        } = prepared;
-        self.project = project;
-
-        // The developer gives up a migration that does nothing.
-        spec.stop_jobs = self.cluster.programs.has_stuck_migration();
-        let change = if spec.rollback_to.is_some() {
-            Change::Revision(spec)
-        } else {
-            Change::between(self.cluster.app.as_deref(), spec)
-        };
-        let mut plan = commands::plan(&self.cluster, &change)?;
-        (self.mutate_plan)(&mut plan);
-        self.log(format!("{release}\n{}", plan.lines().join("\n")));
-
-        let Some(spec) = change.spec() else {
-            return Ok(());
-        };
-        self.cluster.write_app(spec, secrets)?;
-        self.revisions.insert(
-            self.last_revision().map_or(1, |last| last.number + 1),
-            self.project.clone(),
-        );
-        self.running.push(self.project.clone());
-        if self.plans.is_empty() {
-            self.client.begin_command();
-            self.cluster.replaced.clear();
+    /// Ends the run. An error is a violation too, so that its script can be shrunk.
+    pub fn finish(mut self, result: Result<()>) -> Outcome {
+        if let Err(error) = result {
+            self.report(Violation {
+                rule: "Run",
+                text: format!("{error:#}"),
+            });
         }
-        plan.data_loss.append(&mut self.confirmed);
-        self.plans.push(plan);
-        self.facts.push(facts);
+        Outcome {
+            script: self.script,
+            violations: self.violations,
+            timeline: self.cluster.programs.timeline,
+        }
+    }
+
+    fn follow(&mut self, script: &Script) -> Result<()> {
+        for step in &script.steps {
+            self.wait(step.after)?;
+            ensure!(self.execute(step)?, "`{step}` is impossible");
+        }
+        self.wait(None)
+    }
+
+    /// Begins a step, without waiting for its effects. Returns whether the step is possible.
+    pub fn execute(&mut self, step: &Step) -> Result<bool> {
+        self.script.steps.push(step.clone());
+        let command = self.prepare(&step.action)?;
+        let is_possible = match step.action {
+            Action::Evict(role) => self.cluster.evict(role)?,
+            Action::Quit(role) => self.cluster.programs.exit(role, 0),
+            Action::Fail(role) => self.cluster.programs.exit(role, 1),
+            _ => command.is_some(),
+        };
+        if !is_possible {
+            self.script.steps.pop();
+            return Ok(false);
+        }
+
+        let mut record = Record {
+            action: step.action.clone(),
+            moment: self.cluster.programs.log(&step.to_string()),
+            project: self.project.clone(),
+            plan: Plan::default(),
+            revision: None,
+            stops_jobs: false,
+            closed: None,
+        };
+        if let Some(command) = command {
+            self.send(command, &mut record)?;
+        }
+        if self.began.is_none() {
+            self.began = Some(record.moment);
+            self.client.begin_episode();
+        }
+        self.records.push(record);
+        Ok(true)
+    }
+
+    /// Returns the command of an action. `None` for an incident, or if the command is impossible.
+    fn prepare(&self, action: &Action) -> Result<Option<Command>> {
+        match action {
+            Action::Deploy(edits) => match edits::apply(&self.project, edits) {
+                Some(project) => commands::deploy(&self.cluster, project, self.mutations.file),
+                None => Ok(None),
+            },
+            Action::Undo => commands::undo(&self.cluster, &self.records),
+            Action::Restart(role) => commands::restart(&self.cluster, &self.records, *role),
+            Action::Evict(_) | Action::Quit(_) | Action::Fail(_) => Ok(None),
+        }
+    }
+
+    /// Shows the plan of a command, and writes the App.
+    fn send(&mut self, command: Command, record: &mut Record) -> Result<()> {
+        record.plan = commands::plan(&self.cluster, &command.change)?;
+        (self.mutations.plan)(&mut record.plan);
+        for line in record.plan.lines() {
+            self.cluster.programs.log(&format!("  | {line}"));
+        }
+
+        if !matches!(record.action, Action::Restart(_)) {
+            self.project = command.project.clone();
+        }
+        record.project = command.project;
+        if let Some(spec) = command.change.spec() {
+            record.revision = Some(self.last_revision().map_or(1, |last| last.number + 1));
+            record.stops_jobs = spec.stop_jobs;
+
+            let mut spec = serde_json::to_value(spec)?;
+            (self.mutations.spec)(&mut spec);
+            self.cluster.write_app(spec, command.secrets)?;
+        }
         Ok(())
     }
 
-    /// Lets time pass until the rollout has ended, and checks its result. Returns earlier after so many `seconds`.
+    /// Lets time pass until the cluster has settled, and runs the checks. Returns earlier, and without
+    /// checks, after so many `seconds`.
     pub fn wait(&mut self, seconds: Option<u64>) -> Result<()> {
-        if self.plans.is_empty() {
+        let Some(began) = self.began else {
             return Ok(());
-        }
-
-        let limit = self.cluster.store.now + seconds.unwrap_or(MAX_ROLLOUT_SECONDS);
-        let has_ended = |run: &Self| {
-            let phase = run.last_revision().map(|last| last.phase);
-            matches!(
-                phase,
-                Some(Phase::Succeeded | Phase::RolledBack | Phase::Failed)
-            )
         };
-        if self.run_until(limit, has_ended)? {
-            self.run_until(self.cluster.store.now + STOP_SECONDS, |_| false)?;
-            self.end_rollout()
-        } else if seconds.is_none() {
-            bail!("the rollout does not end")
-        } else {
-            Ok(())
-        }
-    }
+        let limit = self.cluster.store.now + seconds.unwrap_or(MAX_EPISODE_SECONDS);
+        let mut quiet_since = self.cluster.store.now;
+        let mut was_busy = false;
 
-    /// Runs the cluster until a time or a condition. Returns whether the condition holds.
-    fn run_until(&mut self, limit: u64, condition: fn(&Self) -> bool) -> Result<bool> {
         loop {
+            // Nothing changes until the next timer, so one request stands for all requests until then.
             let timer = self.cluster.run_until_idle()?;
-
-            // Nothing changes until the next timer, so one request stands for those of each second until then.
-            let mut violations = std::mem::take(&mut self.cluster.programs.violations);
-            let failure = self
-                .last_revision()
-                .and_then(|last| last.message.clone())
-                .unwrap_or_default();
-            violations.extend(
-                self.client
-                    .request(&self.cluster.programs, &self.plans, &failure),
-            );
-            self.report(violations);
+            self.client.request(&mut self.cluster);
 
             let now = self.cluster.store.now;
-            if condition(self) || now >= limit {
-                return Ok(condition(self));
+            let is_busy = self.is_busy();
+            if is_busy || was_busy {
+                quiet_since = now;
             }
-            self.cluster.store.now = timer.map_or(limit, |timer| timer.clamp(now + 1, limit));
+            was_busy = is_busy;
+
+            let quiet_until = quiet_since + self.quiet_seconds();
+            if now >= quiet_until {
+                return self.end_episode(began);
+            }
+            if now >= limit {
+                ensure!(seconds.is_some(), "the cluster does not settle");
+                return Ok(());
+            }
+            let latest = if is_busy {
+                limit
+            } else {
+                limit.min(quiet_until)
+            };
+            self.cluster.store.now = timer.map_or(latest, |timer| timer.clamp(now + 1, latest));
         }
     }
 
-    fn end_rollout(&mut self) -> Result<()> {
+    fn is_busy(&self) -> bool {
+        let phase = self.last_revision().map(|last| last.phase);
+        let has_ended = matches!(
+            phase,
+            Some(Phase::Succeeded | Phase::RolledBack | Phase::Failed)
+        );
+        !has_ended || self.cluster.programs.is_working()
+    }
+
+    fn quiet_seconds(&self) -> u64 {
+        let programs = &self.cluster.programs;
+        let pods = self.cluster.pods();
+        let has_failed = self
+            .last_revision()
+            .is_some_and(|last| last.phase == Phase::Failed);
+        let is_recovering = pods
+            .iter()
+            .any(|program| !programs.answers(&program.pod) && !programs.is_defective(program));
+        let has_defect = pods.iter().any(|program| programs.is_defective(program));
+        if is_recovering || (has_failed && !has_defect) {
+            RECOVERY_SECONDS
+        } else if has_failed {
+            RESUME_SECONDS
+        } else {
+            QUIET_SECONDS
+        }
+    }
+
+    fn end_episode(&mut self, began: Moment) -> Result<()> {
         let app = self.cluster.app.clone().context("there is no App")?;
         let status = app.status.as_ref().context("the App has no status")?;
         let revision = status.revisions.last().context("the App has no revision")?;
-        let message = revision.message.as_deref().unwrap_or("no message");
-        self.log(format!(
-            "revision {}: {:?}: {message}",
-            revision.number, revision.phase
-        ));
+        let ready = status
+            .conditions
+            .first()
+            .map_or("", |condition| condition.message.as_str());
+        let now = self.cluster.programs.log(&format!("settled: {ready}"));
 
-        let project = self
-            .revisions
-            .get(&revision.number)
-            .context("a revision is unknown")?;
-        // A database that hangs cannot be told from one that converts its files, so a rollback leaves it alone.
-        let is_broken = |kept: &KeptService| {
-            let service = Role::of(&kept.service)
-                .and_then(|role| self.revisions.get(&kept.revision)?.services.get(&role));
-            service.is_some_and(|service| service.behavior == "hangs" && !service.healthcheck)
-        };
-        // For the same reason, a revision with such a database can succeed, and be the one to return to.
-        let target = KeptService {
-            service: Role::Database.to_string(),
-            revision: status.target_revision,
-        };
-        let keeps_database = status
-            .kept
+        let programs = &self.cluster.programs;
+        let mut containers: Vec<_> = programs
+            .ended
             .iter()
-            .any(|it| Role::of(&it.service) == Some(Role::Database));
-        let runs_broken =
-            status.kept.iter().any(is_broken) || !keeps_database && is_broken(&target);
-        let ended = Ended {
+            .chain(programs.running.values())
+            .collect();
+        containers.sort_by_key(|container| container.started);
+        let release = self
+            .records
+            .iter()
+            .find(|record| record.revision == Some(revision.number));
+        let violations = checks::violations(&Episode {
+            began,
             cluster: &self.cluster,
             client: &self.client,
+            records: &self.records,
+            containers,
+            pods: self.cluster.pods(),
+            status,
             revision,
-            project,
-            plans: &self.plans,
-            unfinished: &self.unfinished,
-            is_undo: app.spec.rollback_to.is_some(),
-            is_rolled_back: status.target_revision != revision.number && !runs_broken,
-            undoes_failure: status.revisions.iter().any(|it| {
-                it.phase == Phase::Failed
-                    && (status.target_revision..revision.number).contains(&it.number)
-            }),
-            is_sound: self.is_sound(project),
-            advises_stop_jobs: status
-                .conditions
-                .iter()
-                .any(|it| it.message.contains("--stop-jobs")),
-        };
-        self.report(ended.violations());
+            release: release.context("no step has made the last revision")?,
+        });
+        for violation in violations {
+            self.report(violation);
+        }
 
-        let applied = status
-            .workloads
-            .iter()
-            .filter(|it| it.kind == "Deployment" && it.applied_digest.is_none());
-        let unready = applied
-            .filter(|it| revision.phase == Phase::Failed && it.state != WorkloadState::Ready);
-        self.unfinished = unready.map(|it| it.service.clone()).collect();
-        // After a rollback, the status has no state for what only the failed revision has.
-        let programs = &self.cluster.programs;
-        let is_unfinished = |id: &&ObjectId| {
-            let mut pods = programs
-                .processes
-                .iter()
-                .filter(|(_, it)| it.program.service == id.name);
-            id.kind == "Deployment"
-                && status.workloads.iter().all(|it| it.name != id.name)
-                && !pods.any(|(pod, _)| programs.answers(pod))
-        };
-        self.unfinished.extend(
-            status
-                .objects
-                .iter()
-                .filter(is_unfinished)
-                .map(|id| id.name.clone()),
-        );
-
+        self.began = None;
         if revision.phase != Phase::Failed {
-            self.running = Vec::from_iter(self.revisions.get(&status.target_revision).cloned());
+            for record in &mut self.records {
+                record.closed.get_or_insert(now);
+            }
         }
-        if revision.phase == Phase::Failed && status.target_revision == revision.number {
-            self.confirmed = self
-                .plans
-                .iter()
-                .flat_map(|plan| plan.data_loss.clone())
-                .collect();
-        }
-        self.plans.clear();
-        self.facts.clear();
         Ok(())
     }
 
@@ -381,35 +314,12 @@ impl<'a> Run<'a> {
         self.cluster.app.as_ref()?.status.as_ref()?.revisions.last()
     }
 
-    /// Returns whether a project is sound, and its database is not older than any files.
-    fn is_sound(&self, project: &Project) -> bool {
-        let format = self
-            .cluster
-            .programs
-            .files
-            .values()
-            .map(|files| files.format)
-            .max();
-        let database = project.services.get(&Role::Database);
-        project.is_sound() && database.is_none_or(|database| Some(database.image) >= format)
-    }
-
-    fn report(&mut self, violations: Vec<Violation>) {
-        for violation in violations {
-            let tolerates =
-                |known: &KnownFailure| self.facts.iter().any(|it| known.tolerates(&violation, it));
-            if !self.violations.contains(&violation) && !self.known.iter().any(tolerates) {
-                self.log(format!("VIOLATION of {violation}"));
-                self.violations.push(violation);
-            }
+    fn report(&mut self, violation: Violation) {
+        if !self.violations.contains(&violation) {
+            self.cluster
+                .programs
+                .log(&format!("VIOLATION of {violation}"));
+            self.violations.push(violation);
         }
-    }
-
-    fn log(&mut self, text: String) {
-        self.timeline.push(format!(
-            "{:5}s {}",
-            self.cluster.store.now,
-            text.trim().replace('\n', "\n         ")
-        ));
     }
 }

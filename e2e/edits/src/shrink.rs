@@ -1,27 +1,21 @@
-//! Shortens a script that violates a promise.
+//! Shortens a script that has a violation.
 
-use crate::edits::Edit;
-use crate::known_failures::KnownFailure;
+use crate::checks::Violation;
+use crate::edits::{self, Edit};
 use crate::project::Project;
 use crate::run::{Mutations, replay};
-use crate::script::Script;
-use crate::violation::Violation;
+use crate::script::{Action, Script};
 
-/// Returns a script with the same violation, from which no release, edit or overlap can be removed.
-pub fn shrink(
-    script: &Script,
-    violation: &Violation,
-    known: &[KnownFailure],
-    mutations: Mutations,
-) -> Script {
+/// Returns a script with the same violation, from which no step, edit or overlap can be removed.
+pub fn shrink(script: &Script, violation: &Violation, mutations: Mutations) -> Script {
     // A script that cannot run does not have the violation.
     let fails = |script: &Script| {
         has_possible_edits(script)
-            && replay(script, known, mutations)
-                .is_ok_and(|(violations, _)| violations.contains(violation))
+            && replay(script, mutations).is_ok_and(|outcome| outcome.violations.contains(violation))
     };
 
-    // After a success, the search continues at the same position: earlier candidates would mostly fail again.
+    // After a success, the search continues at the same position: earlier candidates would mostly
+    // be rejected again.
     let mut script = script.clone();
     let mut position = 0;
     let mut failures = 0;
@@ -43,41 +37,42 @@ pub fn shrink(
     }
 }
 
-/// Returns all scripts that are simpler by one step, the shortest first.
+/// Returns all scripts that are simpler by one change, the shortest first.
 fn simpler(script: &Script) -> Vec<Script> {
-    let mut without_release = Vec::new();
+    let mut without_step = Vec::new();
     let mut others = Vec::new();
-    for (index, release) in script.releases.iter().enumerate() {
+    for (index, step) in script.steps.iter().enumerate() {
         let mut shorter = script.clone();
-        shorter.releases.remove(index);
-        without_release.push(shorter.clone());
+        shorter.steps.remove(index);
+        without_step.push(shorter.clone());
 
-        // The next release can make the edits instead.
-        let next = shorter
-            .releases
-            .get_mut(index)
-            .and_then(|next| next.edits.as_mut());
-        if let Some((next, edits)) = next.zip(release.edits.as_ref()) {
-            next.splice(..0, edits.iter().copied());
-            without_release.push(shorter);
+        if let Action::Deploy(edits) = &step.action {
+            // The next deployment can make the edits instead.
+            if let Some(next) = shorter.steps.get_mut(index)
+                && let Action::Deploy(later) = &mut next.action
+            {
+                later.splice(..0, edits.iter().copied());
+                without_step.push(shorter);
+            }
+
+            for edits in fewer(edits) {
+                let mut smaller = script.clone();
+                smaller.steps[index].action = Action::Deploy(edits);
+                others.push(smaller);
+            }
         }
 
-        for edits in release.edits.iter().flat_map(|edits| fewer(edits)) {
-            let mut shorter = script.clone();
-            shorter.releases[index].edits = Some(edits);
-            others.push(shorter);
-        }
-
-        if release.after.is_some() {
+        if step.after.is_some() {
             let mut waiting = script.clone();
-            waiting.releases[index].after = None;
+            waiting.steps[index].after = None;
             others.push(waiting);
         }
     }
-    without_release.into_iter().chain(others).collect()
+    without_step.into_iter().chain(others).collect()
 }
 
-/// Returns the edits without one, and without two of one service, of which the second may need or revert the first.
+/// Returns the lists that lack one edit, or two edits of one service: the second edit may need or
+/// revert the first.
 fn fewer(edits: &[Edit]) -> Vec<Vec<Edit>> {
     let without = |removed: [usize; 2]| {
         let kept = edits
@@ -95,16 +90,15 @@ fn fewer(edits: &[Edit]) -> Vec<Vec<Edit>> {
         .collect()
 }
 
-/// Rejects most impossible scripts without running them. The project after an undo is not known here.
+/// Rejects most impossible scripts without running them. The project after an undo is unknown here.
 fn has_possible_edits(script: &Script) -> bool {
-    let mut edits = script
-        .releases
-        .iter()
-        .map_while(|release| release.edits.as_ref())
-        .flatten();
-    edits
-        .try_fold(Project::default(), |project, edit| {
-            edit.applied_to(&project)
-        })
-        .is_some()
+    let mut all: Vec<Edit> = Vec::new();
+    for step in &script.steps {
+        match &step.action {
+            Action::Deploy(edits) => all.extend(edits),
+            Action::Undo => break,
+            _ => {}
+        }
+    }
+    edits::apply(&Project::default(), &all).is_some()
 }

@@ -15,12 +15,14 @@ use http::StatusCode;
 use k8s_openapi::api::apps::v1::{ControllerRevision, Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::networking::v1::Ingress;
 use rand::RngCore;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::store::{Refusal, Store};
 
-/// Controllers that run, by priority. That of Apps is the slowest, and has the fewest reconciles if it is last.
+/// Controllers that run, by priority. The App controller is the slowest, and has the fewest
+/// reconciles if it is last.
 const RUNNING: [&str; 5] = [
     "replicaset-controller",
     "job-controller",
@@ -57,6 +59,7 @@ impl Controllers {
             RestMapping::of::<App>(),
             RestMapping::of::<ControllerRevision>(),
             RestMapping::of::<Deployment>(),
+            RestMapping::of::<Ingress>(),
             RestMapping::of::<Job>(),
             RestMapping::of::<PersistentVolumeClaim>(),
             RestMapping::of::<Pod>(),
@@ -75,8 +78,14 @@ impl Controllers {
         })
     }
 
-    /// Reconciles one key. Returns whether there was one. The cache must get the events before the next call.
-    pub fn step(&mut self, store: &mut Store, rng: &mut dyn RngCore) -> Result<bool> {
+    /// Reconciles one key. Returns whether there was a key. The cache must get the events before
+    /// the next call. `counts` returns the counts of requests at the gateway.
+    pub fn step(
+        &mut self,
+        store: &mut Store,
+        counts: &dyn Fn() -> Value,
+        rng: &mut dyn RngCore,
+    ) -> Result<bool> {
         let now = store.clock();
         self.timer = None;
         for &index in &self.running {
@@ -92,7 +101,9 @@ impl Controllers {
 
             let mut attempt = Attempt::new(&self.manager, index, key);
             while let Some(request) = attempt.next_request(now, rng) {
-                let response = self.call(store, request.call)?.map_err(client_error);
+                let response = self
+                    .call(store, counts, request.call)?
+                    .map_err(client_error);
                 // All queues are polled, so no controller has to be woken.
                 drop(attempt.handle_response(request.id, response, now.wall));
             }
@@ -102,8 +113,13 @@ impl Controllers {
         Ok(false)
     }
 
-    /// Returns the response to a request. That of a write is empty, because the watch does not lag.
-    fn call(&self, store: &mut Store, call: ApiCall) -> Result<Result<Bytes, Refusal>> {
+    /// Returns the response to a request. For a write it is empty, because the watch does not lag.
+    fn call(
+        &self,
+        store: &mut Store,
+        counts: &dyn Fn() -> Value,
+        call: ApiCall,
+    ) -> Result<Result<Bytes, Refusal>> {
         let (path, accept) = match call {
             ApiCall::Get { path, accept } => (path, accept),
             ApiCall::Write(mut write) => {
@@ -111,6 +127,10 @@ impl Controllers {
                 return Ok(store.write(write)?.map(|()| Bytes::new()));
             }
         };
+
+        if path.contains(api::history::GROUP) {
+            return Ok(Ok(counts().to_string().into()));
+        }
 
         let segments: Vec<&str> = path.split('/').collect();
         let [.., "namespaces", _, plural, name] = segments[..] else {

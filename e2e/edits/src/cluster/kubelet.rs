@@ -1,20 +1,27 @@
 //! Model of the node agents: starts, restarts and stops the program of each pod, and reports its status.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use api::component::condition;
+use api_typed::app::SERVICE_LABEL;
 use api_typed::awaited_ports::AwaitedPorts;
+use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Secret};
 use serde_json::{Value, json};
 
-use super::store::Store;
-use crate::programs::{Program, Programs};
+use super::decode;
+use super::store::{DISRUPTION_TARGET, Store};
+use crate::image::Behavior;
+use crate::programs::{Directory, Moment, Program, Programs};
+use crate::project::DATA_PATH;
 
-/// Seconds before the second restart of a container. The first is immediate, and later ones wait twice as long.
+/// Seconds before the second restart of a container. The first restart is immediate, and each later
+/// restart waits twice as long.
 const FIRST_BACKOFF: u64 = 10;
 const MAX_BACKOFF: u64 = 300;
 
@@ -27,7 +34,7 @@ pub struct Kubelet {
 /// State of one pod, which has one container.
 struct Worker {
     pod: Arc<Pod>,
-    program: Program,
+    program: Rc<Program>,
     restarts: u32,
     /// Time of the next start, while the container does not run.
     starts_at: Option<u64>,
@@ -44,15 +51,15 @@ struct Worker {
 // === impl Kubelet ===
 
 impl Kubelet {
-    pub fn observe(&mut self, pod: &Arc<Pod>, now: u64) -> Result<()> {
+    pub fn observe(&mut self, pod: &Arc<Pod>, store: &Store, now: Moment) -> Result<()> {
         if let Some(worker) = self.pods.get_mut(pod.name()) {
             worker.pod = Arc::clone(pod);
         } else if node_name(pod).is_some() && api_typed::pod::phase(pod) == "Pending" {
             let worker = Worker {
                 pod: Arc::clone(pod),
-                program: Program::of(pod)?,
+                program: Rc::new(program(pod, store, now)?),
                 restarts: 0,
-                starts_at: Some(now),
+                starts_at: Some(now.second),
                 started_at: None,
                 waits_until: None,
                 last_exit: None,
@@ -62,6 +69,13 @@ impl Kubelet {
             self.pods.insert(pod.name().to_owned(), worker);
         }
         Ok(())
+    }
+
+    pub fn programs(&self) -> Vec<&Program> {
+        self.pods
+            .values()
+            .map(|worker| worker.program.as_ref())
+            .collect()
     }
 
     /// Does what is due for all pods.
@@ -97,23 +111,36 @@ impl Worker {
 
         if pod.is_terminating() && !self.is_stopping {
             self.is_stopping = true;
-            if self.starts_at.is_some() {
+            if self.starts_at.is_some() || self.started_at.is_none() {
                 return self.end(store, "Failed");
             }
             let hook = container
                 .lifecycle
                 .as_ref()
-                .and_then(|it| it.pre_stop.as_ref()?.sleep.as_ref());
+                .and_then(|lifecycle| lifecycle.pre_stop.as_ref()?.sleep.as_ref());
+            let delay = hook.map_or(0, |sleep| sleep.seconds.unsigned_abs());
             programs.stop(
                 pod.name(),
-                now + hook.map_or(0, |sleep| sleep.seconds.unsigned_abs()),
+                delay,
+                pod.condition(DISRUPTION_TARGET).is_some(),
             );
+        }
+        if self.program.image.behavior == Behavior::Missing {
+            if self.starts_at.take().is_some() {
+                self.report(store, "Pending")?;
+            }
+            return Ok(false);
         }
 
         let mut has_changed = false;
         if let Some(code) = programs.take_exit(pod.name()) {
             let id = self.container_id();
-            let exit = json!({"exitCode": code, "containerID": id, "startedAt": self.started_at, "finishedAt": store.time()});
+            let exit = json!({
+                "exitCode": code,
+                "containerID": id,
+                "startedAt": self.started_at,
+                "finishedAt": store.time(),
+            });
             self.last_exit = Some(json!({"terminated": exit}));
 
             let policy = container
@@ -142,9 +169,9 @@ impl Worker {
         if self.starts_at.take_if(|at| *at <= now).is_some() {
             self.started_at = Some(store.time());
             self.waits_until =
-                AwaitedPorts::of(&pod).map(|it| now + u64::from(it.seconds.unsigned_abs()));
+                AwaitedPorts::of(&pod).map(|ports| now + u64::from(ports.seconds.unsigned_abs()));
             self.restarts += u32::from(self.last_exit.is_some());
-            programs.start(pod.name(), self.program.clone(), now);
+            programs.start(&self.program);
             has_changed = true;
         }
 
@@ -166,14 +193,19 @@ impl Worker {
         Ok(true)
     }
 
-    fn container_id(&self) -> String {
-        format!("model://{}", self.restarts)
+    fn container_id(&self) -> Option<String> {
+        self.started_at
+            .is_some()
+            .then(|| format!("model://{}", self.restarts))
     }
 
     /// Writes the status, and confirms the deletion of a pod that has ended.
     fn report(&self, store: &mut Store, phase: &str) -> Result<()> {
-        let has_ended = phase != "Running";
+        let has_ended = matches!(phase, "Succeeded" | "Failed");
         let (state, last_state) = match self.starts_at {
+            _ if self.started_at.is_none() => {
+                (json!({"waiting": {"reason": "ImagePullBackOff"}}), None)
+            }
             _ if has_ended => (json!(self.last_exit), None),
             Some(_) => (
                 json!({"waiting": {"reason": "CrashLoopBackOff"}}),
@@ -206,12 +238,80 @@ impl Worker {
             previous,
             &store.time(),
         );
+        let mut conditions = vec![json!(condition)];
+        conditions.extend(
+            self.pod
+                .condition(DISRUPTION_TARGET)
+                .map(|disruption| json!(disruption)),
+        );
         pod["status"] =
-            json!({"phase": phase, "conditions": [condition], "containerStatuses": [container]});
+            json!({"phase": phase, "conditions": conditions, "containerStatuses": [container]});
 
         if has_ended && self.is_stopping {
             pod["metadata"]["deletionGracePeriodSeconds"] = 0.into();
         }
         store.put::<Pod>(pod)
     }
+}
+
+/// Returns what a pod runs.
+fn program(pod: &Pod, store: &Store, created: Moment) -> Result<Program> {
+    let spec = pod.spec.as_ref().context("a pod has no spec")?;
+    let container = spec.containers.first().context("a pod has no container")?;
+    let host_name = spec
+        .hostname_override
+        .as_deref()
+        .or(spec.hostname.as_deref());
+
+    let mut variables = BTreeMap::new();
+    for source in container.env_from.iter().flatten() {
+        let reference = source
+            .secret_ref
+            .as_ref()
+            .context("variables are not in a Secret")?;
+        let stored = store
+            .get("secrets", &reference.name)
+            .context("the Secret of a pod is missing")?;
+        for (name, value) in decode::<Secret>(stored)?.data.into_iter().flatten() {
+            variables.insert(name, String::from_utf8(value.0)?);
+        }
+    }
+
+    Ok(Program {
+        pod: pod.name().to_owned(),
+        service: pod
+            .label(SERVICE_LABEL)
+            .context("a pod has no service")?
+            .to_owned(),
+        job: pod.label("batch.kubernetes.io/job-name").map(str::to_owned),
+        host_name: host_name.unwrap_or(pod.name()).to_owned(),
+        image: container
+            .image
+            .as_ref()
+            .context("a container has no image")?
+            .parse()?,
+        arguments: container.args.iter().flatten().cloned().collect(),
+        variables,
+        directory: directory(pod, spec, container),
+        created,
+    })
+}
+
+/// Returns the directory in which a container keeps its data.
+fn directory(pod: &Pod, spec: &PodSpec, container: &Container) -> Option<Directory> {
+    let mount = container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .find(|mount| mount.mount_path == DATA_PATH)?;
+    let volume = spec
+        .volumes
+        .iter()
+        .flatten()
+        .find(|volume| volume.name == mount.name)?;
+    Some(match (&volume.persistent_volume_claim, &volume.host_path) {
+        (Some(claim), _) => Directory::Claim(claim.claim_name.clone()),
+        (None, Some(host)) => Directory::Host(spec.node_name.clone()?, host.path.clone()),
+        (None, None) => Directory::Pod(pod.name().to_owned()),
+    })
 }

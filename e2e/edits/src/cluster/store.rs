@@ -17,6 +17,8 @@ use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
+/// Condition of a pod that is evicted.
+pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
 /// Time at which every run starts.
 const START: Timestamp = Timestamp::constant(1_700_000_000, 0);
 /// Annotations that controllers own, so that an apply leaves them.
@@ -36,7 +38,8 @@ pub struct Store {
     pub events: VecDeque<Event>,
     /// Objects by plural and name. There is only one namespace.
     objects: BTreeMap<String, BTreeMap<String, Rc<Value>>>,
-    revision: u64,
+    /// Number of all changes.
+    pub revision: u64,
 }
 
 /// Change of an object.
@@ -85,7 +88,18 @@ impl Store {
         self.commit(RestMapping::of::<K>(), object)
     }
 
-    /// Executes a write of a component. The outer error is for those that this model does not support.
+    /// Marks a pod as disrupted, and deletes it.
+    pub fn evict(&mut self, name: &str) -> Result<()> {
+        let resource = RestMapping::of::<Pod>();
+        let old = self.get("pods", name).context("a pod is missing")?;
+        let mut pod = self.deleted(&resource, old, None);
+        if let Some(conditions) = pod["status"]["conditions"].as_array_mut() {
+            conditions.push(json!({"type": DISRUPTION_TARGET, "status": "True"}));
+        }
+        self.commit(resource, pod)
+    }
+
+    /// Executes a write of a component. The outer error means that this model lacks the write.
     pub fn write(&mut self, write: ApiWrite) -> Result<Result<(), Refusal>> {
         let (target, precondition) = match &write {
             ApiWrite::Create {
@@ -119,7 +133,7 @@ impl Store {
             };
         };
         let differs = |expected: Option<String>, field| {
-            expected.is_some_and(|it| old["metadata"][field] != it)
+            expected.is_some_and(|expected| old["metadata"][field] != expected)
         };
         if differs(precondition.uid, "uid")
             || differs(precondition.resource_version, "resourceVersion")
@@ -218,10 +232,10 @@ impl Store {
             Some("Succeeded" | "Failed")
         );
         let is_running = resource.is::<Pod>() && old["spec"]["nodeName"].is_string() && !has_ended;
-        let grace_period = old["spec"]["terminationGracePeriodSeconds"]
-            .as_i64()
-            .filter(|_| is_running);
-        let grace_period = grace_period.unwrap_or(0);
+        let grace_period = match old["spec"]["terminationGracePeriodSeconds"].as_i64() {
+            Some(seconds) if is_running => seconds,
+            _ => 0,
+        };
 
         let metadata = &mut new["metadata"];
         metadata["deletionGracePeriodSeconds"] = grace_period.into();

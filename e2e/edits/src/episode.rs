@@ -1,0 +1,157 @@
+//! The evidence that the checks read.
+//!
+//! An *episode* begins with a step in a settled cluster, includes the steps that overlap it, and ends
+//! when the cluster has settled again. A *release* is a step that made a revision.
+
+use api_typed::app::{AppStatus, Phase, Revision};
+use command_plan::Plan;
+
+use crate::client::Client;
+use crate::cluster::Cluster;
+use crate::image::Role;
+use crate::programs::{Container, Moment, Program};
+use crate::project::{Project, Service};
+use crate::script::Action;
+
+/// A step that was executed.
+pub struct Record {
+    pub action: Action,
+    pub moment: Moment,
+    /// The project that the step asked for.
+    pub project: Project,
+    pub plan: Plan,
+    /// Number of the revision that the step made.
+    pub revision: Option<i64>,
+    pub stops_jobs: bool,
+    /// End of the first episode since the step that left the App succeeded or rolled back.
+    pub closed: Option<Moment>,
+}
+
+/// An episode that has ended.
+pub struct Episode<'a> {
+    pub began: Moment,
+    pub cluster: &'a Cluster,
+    pub client: &'a Client,
+    /// All steps of the run, also of earlier episodes.
+    pub records: &'a [Record],
+    /// All containers of the run, in the order of their starts.
+    pub containers: Vec<&'a Container>,
+    /// Programs of the pods that have not ended. Their containers may be waiting for a start.
+    pub pods: Vec<&'a Program>,
+    pub status: &'a AppStatus,
+    /// The last revision, and the step that made it.
+    pub revision: &'a Revision,
+    pub release: &'a Record,
+}
+
+impl<'a> Episode<'a> {
+    /// Returns the steps of this episode.
+    pub fn steps(&self) -> impl Iterator<Item = &'a Record> {
+        self.records
+            .iter()
+            .filter(|record| record.moment >= self.began)
+    }
+
+    /// Returns the steps whose effects can show in this episode. A release that stopped halfway can
+    /// continue later, or be undone by the rollback of a later release.
+    pub fn open_steps(&self) -> impl Iterator<Item = &'a Record> {
+        self.records.iter().filter(|record| record.closed.is_none())
+    }
+
+    /// Returns the step that made a revision.
+    pub fn numbered(&self, revision: i64) -> Option<&'a Record> {
+        self.records
+            .iter()
+            .find(|record| record.revision == Some(revision))
+    }
+
+    /// Returns the containers that started in this episode.
+    pub fn started(&self) -> impl Iterator<Item = &'a Container> {
+        self.containers
+            .iter()
+            .copied()
+            .filter(|container| container.started > self.began)
+    }
+
+    /// Returns the last container that started before `moment`, and whose program is `wanted`.
+    pub fn last_before(
+        &self,
+        moment: Moment,
+        wanted: impl Fn(&Program) -> bool,
+    ) -> Option<&'a Container> {
+        self.containers
+            .iter()
+            .copied()
+            .rfind(|container| container.started < moment && wanted(&container.program))
+    }
+
+    /// Returns the last container of a service.
+    pub fn last_container(&self, service: &Service) -> Option<&'a Container> {
+        let name = service.name();
+        self.containers
+            .iter()
+            .copied()
+            .rfind(|container| container.program.service == name)
+    }
+
+    /// Returns the program of a pod with a role.
+    pub fn pod(&self, role: Role) -> Option<&'a Program> {
+        self.pods
+            .iter()
+            .copied()
+            .find(|program| program.role() == role)
+    }
+
+    /// Returns the project that runs according to the App: none if the App has failed.
+    pub fn running_project(&self) -> Option<&'a Project> {
+        if self.revision.phase == Phase::Failed {
+            return None;
+        }
+        Some(&self.numbered(self.status.target_revision)?.project)
+    }
+
+    pub fn has_succeeded(&self) -> bool {
+        self.revision.phase == Phase::Succeeded
+    }
+
+    /// Returns whether the message of the last revision contains a text.
+    pub fn says(&self, text: &str) -> bool {
+        self.revision
+            .message
+            .as_ref()
+            .is_some_and(|message| message.contains(text))
+    }
+
+    /// Returns whether an incident hit a service that requests need.
+    pub fn has_incident_in_request_path(&self) -> bool {
+        self.open_steps()
+            .any(|step| step.action.victim().is_some_and(Role::serves_requests))
+    }
+
+    /// Returns whether a service that requests need is exited, as rule 1 allows.
+    pub fn has_exited_server(&self) -> bool {
+        let last = self
+            .containers
+            .iter()
+            .rfind(|container| container.program.role() == Role::Web);
+        self.pod(Role::Web).is_none()
+            && last.is_some_and(|container| container.has_exited_by_itself())
+    }
+
+    /// Returns whether a task does not end, and the App says how to stop it (rule 2).
+    pub fn waits_for_stuck_task(&self) -> bool {
+        let is_advised = self
+            .status
+            .conditions
+            .iter()
+            .any(|condition| condition.message.contains("--stop-jobs"));
+        is_advised && self.cluster.programs.stuck_task().is_some()
+    }
+}
+
+/// Returns whether a program has the name, the command and the variables of a service.
+pub fn has_settings(program: &Program, project: &Project, service: &Service) -> bool {
+    program.service == service.name()
+        && program.arguments == project.command(service)
+        && program.variables == service.variables()
+}
