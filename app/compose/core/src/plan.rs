@@ -31,7 +31,8 @@ pub struct Current {
     pub applied: AppSpec,
     /// Claims of the namespace. `None` if the user may not list them.
     pub claims: Option<Vec<PersistentVolumeClaim>>,
-    /// Data of the Secrets of both revisions by name, as far as it is known. The plan has only names of their keys.
+    /// Data of the Secrets of both revisions by name, as far as it is known. The plan has only
+    /// names of their keys.
     pub secrets: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
 }
 
@@ -46,14 +47,16 @@ struct Comparison<'a> {
     unconfirmed: Vec<&'a str>,
     running: &'a AppSpec,
     next: &'a AppSpec,
-    /// Workloads that run, and those of `next`.
+    /// Workloads that run, and the workloads of `next`.
     old: Vec<Workload<'a>>,
     new: Vec<Workload<'a>>,
-    /// Workloads that a rollout has not created yet. Their predecessors can be gone, and have left them their files.
+    /// Workloads that a rollout has not created yet. Their predecessors can be gone, and have left
+    /// them their files.
     pending: Vec<Workload<'a>>,
 }
 
-/// Returns the plan for a change of the App `name`, without the steps for images. `app` is the App in the cluster.
+/// Returns the plan for a change of the App `name`, without the steps for images. `app` is the App
+/// in the cluster.
 ///
 /// # Errors
 /// If an entry of either side cannot be read.
@@ -88,21 +91,21 @@ pub fn plan(
     let old = old_objects.workloads();
     let new = new_objects.workloads();
 
-    let rolling_out = status.filter(|it| {
-        it.phase.is_some_and(Phase::is_rolling_out) && it.fallback(it.target_revision).is_some()
-    });
-    let changed = rolling_out
-        .iter()
-        .flat_map(|it| &it.workloads)
-        .filter(|it| it.earlier_restarts.is_none());
-    let unconfirmed = changed.map(|workload| workload.service.as_str()).collect();
-    let intended = rolling_out
-        .and(app)
-        .into_iter()
-        .flat_map(|app| app.spec.unordered_workloads());
-    let pending = intended
-        .filter(|it| it.kind != WorkloadKind::Job && running.entry(&it.id).is_none())
-        .collect();
+    // A failure of this change also undoes a release that is still being rolled out.
+    let mut unconfirmed = Vec::new();
+    let mut pending = Vec::new();
+    if let (Some(app), Some(status)) = (app, status)
+        && status.phase.is_some_and(Phase::is_rolling_out)
+        && status.fallback(status.target_revision).is_some()
+    {
+        let workloads = status.workloads.iter();
+        let changed = workloads.filter(|workload| workload.earlier_restarts.is_none());
+        unconfirmed.extend(changed.map(|workload| workload.service.as_str()));
+
+        pending = AppObjects::parse(&app.spec)?.workloads();
+        pending.retain(|workload| !workload.id.is_job() && running.entry(&workload.id).is_none());
+    }
+
     let comparison = Comparison {
         namespace,
         current,
@@ -178,9 +181,8 @@ impl Comparison<'_> {
             let id = ObjectId::of(entry);
             let object = self.object(&id);
             let workload = self.new.iter().find(|workload| workload.id == id);
-            let earlier = running
-                .entry(&id)
-                .filter(|_| !(id.is_claim() && self.is_missing(&id.name)));
+            let is_deleted = id.is_claim() && self.is_missing(&id.name);
+            let earlier = if is_deleted { None } else { running.entry(&id) };
 
             let step = match (workload, earlier) {
                 (Some(job), _) if id.is_job() => self.job_step(job, earlier),
@@ -256,7 +258,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Returns the step for an object that has changed. Values are left out, because they can be long or secret.
+    /// Returns the step for an object that has changed. Values are left out, because they can be
+    /// long or secret.
     fn changed(&self, action: Action, id: &ObjectId, old: &Value, new: &Value) -> Step {
         let (fields, summary) = fields::changed(old, new, &self.current.secrets);
         let verb = if action == Action::Run {
@@ -278,7 +281,7 @@ impl Comparison<'_> {
             if is_stopped(workload.entry) {
                 0
             } else {
-                workload.entry["spec"]["replicas"].as_i64().unwrap_or(1)
+                workload.replicas.unwrap_or(1)
             }
         };
         let Some(new) = self.new.iter().find(|new| new.id == old.id) else {
@@ -294,7 +297,7 @@ impl Comparison<'_> {
         let given_up: BTreeSet<_> = old
             .locations
             .iter()
-            .filter(|it| !it.is_among(&new.locations))
+            .filter(|location| !location.is_among(&new.locations))
             .cloned()
             .collect();
         for other in self.new.iter().filter(|other| stops_first(other.entry)) {
@@ -310,7 +313,7 @@ impl Comparison<'_> {
             let is_recreated = workload.entry["spec"]["strategy"]["type"] == "Recreate";
             stops_first(workload.entry) && (is_recreated || replicas(workload) == 1)
         };
-        if old.entry["spec"]["template"] == new.entry["spec"]["template"] {
+        if old.template() == new.template() {
             let may_return = self.unconfirmed.contains(&old.service) && is_down(old);
             may_return.then(|| {
                 "only if the release fails: the rollback can also undo the previous one".to_owned()
@@ -334,7 +337,7 @@ fn stop_first_reason(workload: &Workload) -> String {
     } else {
         ""
     };
-    let is_service = workload.entry["metadata"]["labels"][SERVICE_LABEL].is_string();
+    let is_service = workload.label(SERVICE_LABEL).is_some();
     let setting = if is_service {
         "deploy.update_config.order: start-first"
     } else {

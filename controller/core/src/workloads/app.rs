@@ -1,8 +1,9 @@
-//! Rolls out the revisions of Apps, and returns to the last good one after a failure (docs/adr/055-apps.md).
+//! Rolls out the revisions of Apps, and returns to the last good one after a failure
+//! (docs/adr/055-apps.md).
 //!
-//! The status of an App has every decision: the target revision, the objects that may exist, and the name of each Job.
-//! A plan writes the status first, at the cached resourceVersion, and then what follows from it. So the next leader
-//! continues where this one has stopped.
+//! The status of an App has every decision: the target revision, the objects that may exist, and
+//! the name of each Job. A plan writes the status first, at the cached resourceVersion, and then
+//! what follows from it. So the next leader continues where this leader has stopped.
 
 mod early_exits;
 mod exits;
@@ -69,7 +70,8 @@ struct Outcome {
 
 impl Controller for AppController {
     const NAME: &'static str = app::CONTROLLER;
-    // An App has objects of any kind, Roles too. Admission has authorized each of them for its author.
+    // An App has objects of any kind, Roles too. Admission has authorized each of them for its
+    // author.
     const RULES: &'static [Rule] = &[rule(
         "*",
         &["*"],
@@ -110,7 +112,8 @@ impl Controller for AppController {
         }
         self.correct_times(&mut status, cx.now);
 
-        // A revision that cannot be applied at all fails like one that does not become ready.
+        // A revision that cannot be applied at all fails like a revision that does not become
+        // ready.
         let outcome = history::target_spec(cache, app, &status)
             .map_err(RevisionError::from)
             .and_then(|spec| self.roll_out(cache, app, &spec, &mut status, cx, &mut plan))
@@ -151,21 +154,26 @@ impl Controller for AppController {
 }
 
 impl AppController {
-    /// Replaces the times of a rollout that are in the future, and would delay its deadlines. The previous leader can
-    /// have had a wrong clock.
+    /// Replaces the times of a rollout that are in the future, and would delay its deadlines. The
+    /// previous leader can have had a wrong clock.
     fn correct_times(&self, status: &mut AppStatus, now: Timestamp) {
         if matches!(Stage::of(status), Stage::Settled | Stage::Stopped) {
             return;
         }
 
-        let last = status
-            .revisions
-            .last_mut()
-            .map(|it| [&mut it.started_at, &mut it.ready_at, &mut it.failed_at]);
-        let workloads = status
-            .workloads
-            .iter_mut()
-            .flat_map(|it| [&mut it.started_at, &mut it.dependencies_ready_at]);
+        let last = status.revisions.last_mut().map(|last| {
+            [
+                &mut last.started_at,
+                &mut last.ready_at,
+                &mut last.failed_at,
+            ]
+        });
+        let workloads = status.workloads.iter_mut().flat_map(|workload| {
+            [
+                &mut workload.started_at,
+                &mut workload.dependencies_ready_at,
+            ]
+        });
         let times = last.into_iter().flatten().chain(workloads);
         for time in times
             .flatten()
@@ -175,8 +183,9 @@ impl AppController {
         }
     }
 
-    /// Brings the status up to date, and returns the writes for the target revision, whose content is `spec`. Adds live
-    /// reads and deadlines to the plan. The error says why the revision cannot be applied at all.
+    /// Brings the status up to date, and returns the writes for the target revision, whose content
+    /// is `spec`. Adds live reads and deadlines to the plan. The error says why the revision cannot
+    /// be applied at all.
     fn roll_out(
         &self,
         cache: &Cache,
@@ -186,7 +195,8 @@ impl AppController {
         cx: &Context,
         plan: &mut Plan,
     ) -> Result<Outcome, RevisionError> {
-        // Read the objects of the App. If that needs live reads, continue when their results are there.
+        // Read the objects of the App. If that needs live reads, continue when their results are
+        // there.
         let workloads = spec.workloads()?;
         let ids = objects::relevant(spec, status)
             .into_iter()
@@ -278,7 +288,7 @@ impl AppController {
     }
 }
 
-/// Returns the deletions that are due: those of routes, and those that follow them.
+/// Returns the deletions that are due: first the deletions of routes, and then all others.
 fn deletions(
     phases: &Phases,
     status: &AppStatus,
@@ -291,7 +301,8 @@ fn deletions(
         ..
     } = *phases;
 
-    // Objects that the revision no longer has are deleted only after the rollout, unless they must be replaced.
+    // Objects that the revision no longer has are deleted only after the rollout, unless they must
+    // be replaced.
     let may_prune = Stage::of(status) != Stage::Progressing;
     let mut deletions = jobs::clean_up(view, status, &rollout.replaced, may_prune);
 
@@ -303,7 +314,8 @@ fn deletions(
         |(id, _): &&(ObjectId, _)| may_prune && is_unused(id) || rollout.replaced.contains(id);
     let removed = removed.iter().filter(is_due).cloned();
 
-    // Routes go first: one whose Service is missing would fail the requests that its successor is about to get.
+    // Routes go first: a route whose Service is missing would fail the requests that its successor
+    // is about to get.
     let (routes, others): (Vec<_>, Vec<_>) =
         removed.partition(|(id, _)| route_name(&id.kind, &id.name).is_some());
     let routes: Vec<PlannedWrite> = routes
@@ -321,7 +333,8 @@ fn deletions(
     (routes, deletions)
 }
 
-/// Returns the App of a pod while its pods matter. At other times, the status of the workloads is enough.
+/// Returns the App of a pod while its pods matter. At other times, the status of the workloads is
+/// enough.
 fn observing_app(cache: &Cache, pod: &Pod) -> Option<Key> {
     let key = Key::new(pod.namespace(), pod.label(APP_LABEL)?);
     let stage = Stage::of(cache.get::<App>(&key)?.status.as_ref()?);
@@ -366,7 +379,12 @@ fn write_status(app: &App, status: AppStatus, plan: &mut Plan) {
             .last()
             .map(|last| (last.number, last.phase))
     };
-    let event = event(app, &status).filter(|_| app.status.as_ref().and_then(last) != last(&status));
+    let event = if app.status.as_ref().and_then(last) == last(&status) {
+        None
+    } else {
+        event(app, &status)
+    };
+
     if let Some(body) = diff_field("status", &app.status, &Some(status)) {
         let write = status_patch::<App>(&app.metadata, body);
         // It also reports that the ControllerRevision cannot be created.

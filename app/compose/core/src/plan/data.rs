@@ -1,11 +1,10 @@
 //! Data that an application has, and will not have after a deployment.
 
-use api_typed::app::{AppSpec, Location, ObjectId, Workload, WorkloadKind, is_stopped};
-use api_typed::app::{template_owner, written_mounts};
+use api_typed::app::{
+    AppSpec, Location, ObjectId, Workload, WorkloadKind, is_stopped, written_mounts,
+};
 use api_typed::container_options::anonymous_data_mounts;
 use command_plan::{Impact, Object, Plan};
-use k8s_openapi::api::core::v1::Pod;
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::Comparison;
@@ -17,10 +16,10 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
     let next = comparison
         .new
         .iter()
-        .map(|it| (it.service, it.entry))
+        .map(|workload| (workload.service, workload.entry))
         .chain(scheduled(comparison.next));
     let next: Vec<_> = next
-        .map(|(service, entry)| (service, written_mounts(template_owner(entry))))
+        .map(|(service, entry)| (service, written_mounts(entry)))
         .collect();
     let written: Vec<_> = next
         .iter()
@@ -34,19 +33,18 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
     let mut add =
         |object: Object, reason: String| plan.data_loss.push(Impact::new(&object, &reason));
     let successor = |old: &Workload| comparison.new.iter().find(|new| new.service == old.service);
-    let is_missing =
-        |it: &Location| matches!(it, Location::Claim(name) if comparison.is_missing(name));
+    let is_missing = |location: &Location| matches!(location, Location::Claim(name) if comparison.is_missing(name));
 
     // A claim that is missing for a pending workload has not been created yet.
     let pending = comparison
         .pending
         .iter()
-        .filter(|it| !it.locations.iter().any(is_missing));
+        .filter(|workload| !workload.locations.iter().any(is_missing));
     let earlier = comparison
         .old
         .iter()
         .chain(pending)
-        .map(|it| (it.service, it.entry));
+        .map(|workload| (workload.service, workload.entry));
     for (service, entry) in earlier.chain(scheduled(comparison.running)) {
         let id = ObjectId::of(entry);
         let mounts = next
@@ -54,7 +52,7 @@ pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {
             .find(|(other, _)| *other == service)
             .map(|(_, mounts)| mounts);
 
-        for (path, (location, part)) in written_mounts(template_owner(entry)) {
+        for (path, (location, part)) in written_mounts(entry) {
             let object = match &location {
                 Location::Claim(name) => {
                     Object::new("PersistentVolumeClaim", comparison.namespace, name)
@@ -101,21 +99,17 @@ fn scheduled(spec: &AppSpec) -> impl Iterator<Item = (&str, &Value)> {
         .filter_map(|entry| Some((scheduled_service(entry)?, entry)))
 }
 
-/// Returns the anonymous volumes without a claim that are lost because a workload is replaced, stopped or deleted.
+/// Returns the anonymous volumes without a claim that are lost because a workload is replaced,
+/// stopped or deleted.
 fn lost_directories(old: &Workload, new: Option<&Workload>) -> Vec<String> {
-    let template = &old.entry["spec"]["template"];
-    let stays =
-        new.is_some_and(|new| new.entry["spec"]["template"] == *template && !is_stopped(new.entry));
-    let is_renewed =
-        new.unwrap_or(old).entry["metadata"]["annotations"][RENEWS_VOLUMES].is_string();
+    let stays = new.is_some_and(|new| new.template() == old.template() && !is_stopped(new.entry));
+    let is_renewed = new.unwrap_or(old).annotation(RENEWS_VOLUMES).is_some();
     let is_one_shot = old.kind == WorkloadKind::Job && !old.may_run_forever();
     if stays || is_renewed || is_one_shot || is_stopped(old.entry) {
         return Vec::new();
     }
 
-    let Ok(pod) = Pod::deserialize(template) else {
-        return Vec::new();
-    };
+    let pod = old.to_pod();
     anonymous_data_mounts(&pod)
         .into_iter()
         .map(|(_, mount)| mount.mount_path.clone())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::json::fields::{items, text};
-use api_typed::app::{DATA_FROM, template_owner};
+use api_typed::app::{DATA_FROM, pod_template};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
@@ -16,7 +16,8 @@ const VARIABLES: [&str; 2] = ["env", "envFrom"];
 /// Data of Secrets by their names.
 type Secrets = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
-/// Returns the names of the fields that differ, and a summary that has the names of variables in the place of theirs.
+/// Returns the names of the fields that differ, and a summary that has the names of variables in
+/// the place of theirs.
 pub(super) fn changed(old: &Value, new: &Value, secrets: &Secrets) -> (Vec<String>, String) {
     let mut fields = BTreeSet::new();
     add_changed_fields("", old, new, &mut fields);
@@ -86,7 +87,8 @@ fn add_changed_fields(name: &str, old: &Value, new: &Value, fields: &mut BTreeSe
     }
 }
 
-/// Returns the names of the variables that are added, changed or removed. `None` if a Secret with some is unknown.
+/// Returns the names of the variables that are added, changed or removed. `None` if a Secret with
+/// some is unknown.
 fn changed_variables(old: &Value, new: &Value, secrets: &Secrets) -> Option<BTreeSet<String>> {
     let before = variables(old, secrets)?;
     let after = variables(new, secrets)?;
@@ -109,7 +111,10 @@ fn variables(entry: &Value, secrets: &Secrets) -> Option<BTreeMap<(usize, String
         variables.extend(of_secret(0, source)?);
     }
 
-    let pod = &template_owner(entry)["spec"]["template"]["spec"];
+    let Some(template) = pod_template(entry) else {
+        return Some(variables);
+    };
+    let pod = &template["spec"];
     for (index, container) in items(&pod["containers"]).iter().enumerate() {
         for source in items(&container["envFrom"]) {
             variables.extend(of_secret(index, source["secretRef"]["name"].as_str()?)?);

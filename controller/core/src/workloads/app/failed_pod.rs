@@ -27,12 +27,13 @@ pub(super) fn of_workload(view: &View, workload: &Progress) -> Option<FailedPod>
     FailedPod::among(&pods, view.now)
 }
 
-/// Returns the pod whose log most likely explains errors at the gateway: preferably one that the revision has changed,
-/// and among those one that gets the requests.
+/// Returns the pod whose log most likely explains errors at the gateway: preferably a pod that the
+/// revision has changed, and among these a pod that gets the requests.
 pub(super) fn of_routes(view: &View, workloads: &[Progress]) -> Option<FailedPod> {
     let running = workloads
         .iter()
         .filter(|workload| !workload.readiness.pods.is_empty());
-    let workload = running.max_by_key(|it| (it.is_changed(), it.workload.has_route))?;
+    let workload =
+        running.max_by_key(|progress| (progress.is_changed(), progress.workload.has_route))?;
     FailedPod::among(&workload.readiness.pods, view.now)
 }

@@ -1,4 +1,5 @@
-//! Revisions of an App: their records in the status, and the ControllerRevisions with their content.
+//! Revisions of an App: their records in the status, and the ControllerRevisions with their
+//! content.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,12 +20,13 @@ use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete};
 /// Maximum number of characters of a change cause or an author in the status.
 const MAX_CHANGE_CAUSE: usize = 1024;
 
-/// Returns whether the `spec` is known to be the last revision, and is stored. It neither copies nor hashes the objects.
+/// Returns whether the `spec` is known to be the last revision, and is stored. It neither copies
+/// nor hashes the objects.
 pub(super) fn is_recorded(cache: &Cache, app: &App, status: &AppStatus) -> bool {
-    let last = status
-        .revisions
-        .last()
-        .filter(|_| app.metadata.generation == Some(status.observed_generation));
+    if app.metadata.generation != Some(status.observed_generation) {
+        return false;
+    }
+    let last = status.revisions.last();
     let Some(data) = last.and_then(|last| stored(cache, app, &last.name)?.data.0.as_object())
     else {
         return false;
@@ -51,7 +53,7 @@ pub(super) fn is_recorded(cache: &Cache, app: &App, status: &AppStatus) -> bool 
         })
 }
 
-/// Adds a revision if the `spec` is not that of the last one, and makes it the target.
+/// Adds a revision if the `spec` differs from the last revision, and makes it the target.
 pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) {
     status.observed_generation = app.metadata.generation.unwrap_or(0);
     let digest = app.spec.digest();
@@ -67,6 +69,7 @@ pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) 
             phase => phase,
         };
     }
+
     // The ControllerRevisions of a deleted App with the same name can still exist.
     let suffix: String = app::digest(&json!([app.uid(), digest]))
         .chars()
@@ -74,7 +77,7 @@ pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) 
         .collect();
     let text = |name: &str| {
         app.annotation(name)
-            .map(|it| it.chars().take(MAX_CHANGE_CAUSE).collect::<String>())
+            .map(|text| text.chars().take(MAX_CHANGE_CAUSE).collect::<String>())
     };
     let provenance = Provenance::of(app, &digest).unwrap_or_default();
     let copied = app
@@ -92,8 +95,10 @@ pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) 
         started_at: Some(to_api_time(now)),
         ..Revision::default()
     });
-    (status.target_revision, status.phase) = (number, Some(Phase::Progressing));
+    status.target_revision = number;
+    status.phase = Some(Phase::Progressing);
     status.kept.clear();
+
     let fallback = status.fallback(number).map(|revision| revision.number);
     while status.revisions.len() > MAX_REVISIONS {
         let oldest = status
@@ -104,7 +109,7 @@ pub(super) fn begin_revision(app: &App, status: &mut AppStatus, now: Timestamp) 
     }
 }
 
-/// Returns whether the target is an earlier revision than the last one.
+/// Returns whether the target is an earlier revision than the last revision.
 pub(super) fn is_rolled_back(status: &AppStatus) -> bool {
     status
         .revisions
@@ -197,9 +202,13 @@ fn stored<'a>(cache: &Cache<'a>, app: &App, name: &str) -> Option<&'a Controller
 
 /// Adds the writes that store the content of the last revision, while it is the target.
 pub(super) fn store_revision(cache: &Cache, app: &App, status: &AppStatus, plan: &mut Plan) {
-    let Some(last) = status.revisions.last().filter(|_| !is_rolled_back(status)) else {
+    if is_rolled_back(status) {
+        return;
+    }
+    let Some(last) = status.revisions.last() else {
         return;
     };
+
     let data = json!(app.spec);
     match cache.named::<ControllerRevision>(app.namespace(), &last.name) {
         Some(stored) if stored.data.0 == data || last.verified_spec_of(stored).is_some() => return,
@@ -208,6 +217,7 @@ pub(super) fn store_revision(cache: &Cache, app: &App, status: &AppStatus, plan:
         Some(stored) => plan.push_sequential(delete::<ControllerRevision>(&stored.metadata)),
         None => {}
     }
+
     let metadata = json!({
         "name": last.name,
         "namespace": app.namespace(),
@@ -237,7 +247,8 @@ pub(super) fn delete_expired(cache: &Cache, app: &App, status: &AppStatus) -> Ve
         .collect()
 }
 
-/// Returns the names of the Secrets that the kept revisions need. Some are missing unless [`is_intact`].
+/// Returns the names of the Secrets that the kept revisions need. Some are missing unless
+/// [`is_intact`].
 pub(super) fn kept_secrets<'a>(
     cache: &Cache<'a>,
     app: &'a App,
@@ -246,7 +257,7 @@ pub(super) fn kept_secrets<'a>(
     let stored = status
         .revisions
         .iter()
-        .filter_map(|it| cache.named::<ControllerRevision>(app.namespace(), &it.name));
+        .filter_map(|revision| cache.named::<ControllerRevision>(app.namespace(), &revision.name));
     let names = stored
         .filter_map(|stored| stored.data.0["secrets"].as_array())
         .flatten();
@@ -256,7 +267,8 @@ pub(super) fn kept_secrets<'a>(
         .collect()
 }
 
-/// Returns whether the revisions before the last one have their content. This hashes all of them.
+/// Returns whether the revisions before the last revision have their content. This hashes all of
+/// them.
 pub(super) fn is_intact(cache: &Cache, app: &App, status: &AppStatus) -> bool {
     status
         .revisions

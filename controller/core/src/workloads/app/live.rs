@@ -1,7 +1,8 @@
 //! Metadata of the objects of Apps.
 //!
-//! They can have any kind, and the cache has few kinds with their annotations. The others are read from the API server
-//! once for each revision, and again when the metadata informers report a change.
+//! They can have any kind, and the cache has few kinds with their annotations. The others are read
+//! from the API server once for each revision, and again when the metadata informers report a
+//! change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +50,8 @@ enum Entry {
 // === impl LiveObjects ===
 
 impl LiveObjects {
-    /// Returns the states of these objects of an App. Adds a live read to the plan for each that is missing.
+    /// Returns the states of these objects of an App. Adds a live read to the plan for each that is
+    /// missing.
     pub fn read(
         &self,
         cache: &Cache,
@@ -159,7 +161,8 @@ impl Entry {
     }
 }
 
-/// Returns the reference to an object in the namespace of an App. `None` unless its kind is served and namespaced.
+/// Returns the reference to an object in the namespace of an App. `None` unless its kind is served
+/// and namespaced.
 pub(super) fn reference(cache: &Cache, app: &App, id: &ObjectId) -> Option<ObjectRef> {
     let version = cache
         .resources()
@@ -174,7 +177,7 @@ pub(super) fn reference(cache: &Cache, app: &App, id: &ObjectId) -> Option<Objec
     let resource = cache
         .resources()
         .of_group_kind(&api_version, &id.kind)
-        .filter(|it| it.namespaced)?;
+        .filter(|resource| resource.namespaced)?;
     Some(ObjectRef {
         resource: resource.clone(),
         key: Key::new(app.namespace(), id.name.as_str()),

@@ -28,6 +28,27 @@ pub(super) const RETRY_SECONDS: i64 = 2;
 /// Length of `status.pruned` from which it is cleared at the next revision.
 const MAX_PRUNED: usize = 1000;
 
+/// Reason why an object cannot be written now.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApplyError {
+    #[error("cannot read {0}: {1}")]
+    Unreadable(ObjectId, String),
+    #[error("{0} has not been read yet")]
+    NotRead(ObjectId),
+    #[error("{0} has no namespaced kind {1}")]
+    UnknownKind(String, String),
+    #[error("{0} is being deleted")]
+    Terminating(ObjectId),
+    #[error("{0} belongs to {1}; rename or delete it")]
+    Foreign(ObjectId, String),
+    #[error("{0} does not exist")]
+    Missing(ObjectId),
+    #[error("{0} does not exist; deploy again to create it")]
+    MissingSecret(ObjectId),
+    #[error("{0} must be in spec.secrets, be immutable, and have the label {APP_LABEL}")]
+    UnlistedSecret(ObjectId),
+}
+
 /// Returns the objects whose state a reconcile needs.
 pub(super) fn relevant(spec: &AppSpec, status: &AppStatus) -> BTreeSet<ObjectId> {
     listed(spec)
@@ -49,7 +70,8 @@ fn secret_id(name: &str) -> ObjectId {
     ObjectId::new("", "Secret", name)
 }
 
-/// Adds the objects of the target revision to `status.objects`, and moves those that are gone to `status.pruned`.
+/// Adds the objects of the target revision to `status.objects`, and moves those that are gone to
+/// `status.pruned`.
 pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
     let needed: BTreeSet<ObjectId> = listed(view.spec).filter(|id| !id.is_claim()).collect();
     let all: BTreeSet<&ObjectId> = needed
@@ -67,7 +89,8 @@ pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
         .cloned()
         .partition(|id| needed.contains(id) || may_exist(id));
 
-    // A pruned object stays listed for a while: a write of it whose response was lost can still arrive.
+    // A pruned object stays listed for a while: a write of it whose response was lost can still
+    // arrive.
     if view
         .beginning()
         .is_some_and(|was_settled| was_settled || pruned.len() > MAX_PRUNED)
@@ -81,7 +104,8 @@ pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
 
 /// Records the Roles and RoleBindings that exist, and remembers those that were deleted.
 fn update_grants(view: &View, status: &mut AppStatus, needed: &BTreeSet<ObjectId>) {
-    // Admission has checked that the author of a new revision may create what is missing. A rollback has no author.
+    // Admission has checked that the author of a new revision may create what is missing. A
+    // rollback has no author.
     if view.beginning().is_some() && !history::is_rolled_back(status) {
         status.grants.retain(|id| !needed.contains(id));
     }
@@ -89,7 +113,8 @@ fn update_grants(view: &View, status: &mut AppStatus, needed: &BTreeSet<ObjectId
     let exists = |id: &ObjectId| matches!(view.live(id), Live::Found(_));
     let found = needed.iter().filter(|id| id.is_grant() && exists(id));
     let mut grants: BTreeSet<ObjectId> = found.chain(&status.grants).cloned().collect();
-    // What the controller is going to prune is not revoked. What was deleted before must stay so in a rollback.
+    // What the controller is going to prune is not revoked. What was deleted before must stay so in
+    // a rollback.
     grants.retain(|id| needed.contains(id) || (!exists(id) && view.stage != Stage::Settled));
     status.grants = grants.into_iter().collect();
 }
@@ -100,42 +125,45 @@ pub(super) fn is_revoked(view: &View, status: &AppStatus, entry: &Value) -> bool
     status.grants.contains(&id) && view.live(&id) == Live::Absent
 }
 
-/// Returns what an entry of the target revision needs. Adds the live reads that the write depends on.
-/// An error says why it cannot be written now; it is looked at again after [`RETRY_SECONDS`].
+/// Returns what an entry of the target revision needs. Adds the live reads that the write depends
+/// on. An error says why it cannot be written now; it is looked at again after [`RETRY_SECONDS`].
 pub(super) fn apply(
     view: &View,
     entry: &Value,
     plan: &mut Plan,
-) -> Result<Option<PlannedWrite>, String> {
+) -> Result<Option<PlannedWrite>, ApplyError> {
     let id = ObjectId::of(entry);
-    // An empty claim must not take the place of one that was deleted later.
+    // An empty claim must not take the place of a claim that was deleted later.
     if id.is_claim() && view.stage != Stage::Progressing {
         return Ok(None);
     }
     let live = match view.live(&id) {
-        Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
+        Live::Unknown(error) => return Err(ApplyError::Unreadable(id, error)),
         Live::Found(meta) if is_applied(view, &id, &meta)? => return Ok(None),
         Live::Found(meta) => Some(meta),
         Live::Absent => None,
     };
+
     let api_version = entry["apiVersion"].as_str().unwrap_or_default();
     let resource = view
         .cache
         .resources()
         .of_kind(api_version, &id.kind)
-        .filter(|it| it.namespaced);
+        .filter(|resource| resource.namespaced);
     let resource =
-        resource.ok_or_else(|| format!("{api_version} has no namespaced kind {}", id.kind))?;
+        resource.ok_or_else(|| ApplyError::UnknownKind(api_version.to_owned(), id.kind.clone()))?;
     let target = ObjectRef {
         resource: resource.clone(),
         key: Key::new(view.app.namespace(), id.name.as_str()),
     };
+
     let mut body = app::desired_object(view.app, entry, view.target);
     if let Some(source) = entry["metadata"]["annotations"][DATA_FROM].as_str()
         && id == secret_id(&id.name)
     {
         body["data"] = secret_data(view, source, plan)?;
     }
+
     let precondition = live
         .as_deref()
         .map(Precondition::same_version)
@@ -154,6 +182,7 @@ pub(super) fn apply(
         }
         app::keep_live_fields(&mut body, &object);
     }
+
     let kind = PatchType::ForcedApply(CONTROLLER);
     let write = ApiWrite::Patch {
         target,
@@ -168,10 +197,11 @@ pub(super) fn apply(
 }
 
 /// Returns whether an existing object needs no write. The error says why the App cannot use it.
-fn is_applied(view: &View, id: &ObjectId, live: &ObjectMeta) -> Result<bool, String> {
+fn is_applied(view: &View, id: &ObjectId, live: &ObjectMeta) -> Result<bool, ApplyError> {
     if live.is_terminating() {
-        return Err(format!("{id} is being deleted"));
+        return Err(ApplyError::Terminating(id.clone()));
     }
+
     let is_other_app = |name: &str| {
         name != view.app.name()
             && view
@@ -182,15 +212,15 @@ fn is_applied(view: &View, id: &ObjectId, live: &ObjectMeta) -> Result<bool, Str
     let has_digest = view
         .digests
         .get(id)
-        .is_some_and(|it| live.annotation(APPLIED_DIGEST) == Some(it.as_str()));
+        .is_some_and(|digest| live.annotation(APPLIED_DIGEST) == Some(digest.as_str()));
     if id.is_claim() {
         return Ok(has_digest || live.label(APP_LABEL).is_some_and(is_other_app));
     }
     match live.controller() {
         Some(owner) if owner.uid == view.app.uid() => Ok(has_digest),
-        Some(owner) if !is_app(owner) || is_other_app(&owner.name) => Err(format!(
-            "{id} belongs to {}/{}; rename or delete it",
-            owner.kind, owner.name
+        Some(owner) if !is_app(owner) || is_other_app(&owner.name) => Err(ApplyError::Foreign(
+            id.clone(),
+            format!("{}/{}", owner.kind, owner.name),
         )),
         _ => Ok(false),
     }
@@ -207,7 +237,7 @@ fn complete_object(
     id: &ObjectId,
     target: &ObjectRef,
     plan: &mut Plan,
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Value>, ApplyError> {
     if id.is_claim() || id.is("", Service::KIND) {
         return Ok(Some(read(view, id, target.clone(), plan)?.clone()));
     }
@@ -234,9 +264,9 @@ pub(super) fn may_have_ready_pod(view: &View, id: &ObjectId) -> bool {
     let has_ready_pod = |status: &Value| {
         ["readyReplicas", "numberReady"]
             .iter()
-            .any(|it| status[it].as_i64() > Some(0))
+            .any(|field| status[field].as_i64() > Some(0))
     };
-    cached_workload(view, id).is_none_or(|it| has_ready_pod(&it["status"]))
+    cached_workload(view, id).is_none_or(|workload| has_ready_pod(&workload["status"]))
 }
 
 fn read<'a>(
@@ -244,21 +274,24 @@ fn read<'a>(
     id: &ObjectId,
     target: ObjectRef,
     plan: &mut Plan,
-) -> Result<&'a Value, String> {
+) -> Result<&'a Value, ApplyError> {
     let read = LiveRead::GetObject(target);
     match view.reads.get(&read) {
         Some(LiveReadResult::Document(object)) => Ok(object),
-        Some(LiveReadResult::Failed(error)) => Err(format!("cannot read {id}: {error}")),
-        Some(_) => Err(format!("{id} does not exist")),
+        Some(LiveReadResult::Failed(error)) => {
+            Err(ApplyError::Unreadable(id.clone(), error.clone()))
+        }
+        Some(_) => Err(ApplyError::Missing(id.clone())),
         None => {
             plan.live_reads.push(read);
-            Err(format!("{id} has not been read yet"))
+            Err(ApplyError::NotRead(id.clone()))
         }
     }
 }
 
-/// Returns the data of an entry of `spec.secrets`. Any other Secret could be one that the author may not read.
-fn secret_data(view: &View, name: &str, plan: &mut Plan) -> Result<Value, String> {
+/// Returns the data of an entry of `spec.secrets`. Any other Secret could be one that the author
+/// may not read.
+fn secret_data(view: &View, name: &str, plan: &mut Plan) -> Result<Value, ApplyError> {
     let id = secret_id(name);
     let secret = read(
         view,
@@ -270,27 +303,27 @@ fn secret_data(view: &View, name: &str, plan: &mut Plan) -> Result<Value, String
         && secret["immutable"] == true
         && secret["metadata"]["labels"][APP_LABEL] == view.app.name();
     if !is_own {
-        return Err(format!(
-            "{id} must be in spec.secrets, be immutable, and have the label {APP_LABEL}"
-        ));
+        return Err(ApplyError::UnlistedSecret(id));
     }
     Ok(secret.get("data").cloned().unwrap_or_else(|| json!({})))
 }
 
 /// Returns what an entry of `spec.secrets` needs, so that it is deleted with the App.
-pub(super) fn adopt_secret(view: &View, name: &str) -> Result<Option<PlannedWrite>, String> {
+pub(super) fn adopt_secret(view: &View, name: &str) -> Result<Option<PlannedWrite>, ApplyError> {
     let id = secret_id(name);
     let live = match view.live(&id) {
-        Live::Unknown(error) => return Err(format!("cannot read {id}: {error}")),
+        Live::Unknown(error) => return Err(ApplyError::Unreadable(id, error)),
         Live::Found(meta) if !meta.is_terminating() => meta,
-        _ => return Err(format!("{id} does not exist; deploy again to create it")),
+        _ => return Err(ApplyError::MissingSecret(id)),
     };
+
     let is_free = live
         .controller()
         .is_none_or(|owner| is_app(owner) && owner.uid != view.app.uid());
     if !is_free || live.label(APP_LABEL) != Some(view.app.name()) {
         return Ok(None);
     }
+
     let others = live
         .owner_references
         .iter()
@@ -312,8 +345,8 @@ pub(super) fn adopt_secret(view: &View, name: &str) -> Result<Option<PlannedWrit
     ))))
 }
 
-/// Returns the objects that are still to be pruned, and those that are `replaced`, which exist until their pods are gone.
-/// One whose state is unknown has no deletion.
+/// Returns the objects that are still to be pruned, and the `replaced` objects, which exist until
+/// their pods are gone. An object whose state is unknown has no deletion.
 pub(super) fn removed(
     view: &View,
     status: &AppStatus,
@@ -323,6 +356,7 @@ pub(super) fn removed(
     let needed: BTreeSet<ObjectId> = listed(view.spec).collect();
     let kept_secrets = history::kept_secrets(view.cache, view.app, status);
     let is_intact = LazyCell::new(|| history::is_intact(view.cache, view.app, status));
+
     let mut removed = Vec::new();
     for id in status
         .objects
@@ -334,7 +368,8 @@ pub(super) fn removed(
             continue;
         }
         match view.live(id) {
-            // A Secret without a digest is one of `spec.secrets`. A revision whose content is unknown may need it.
+            // A Secret without a digest is one of `spec.secrets`. A revision whose content is
+            // unknown may need it.
             Live::Found(meta)
                 if is_secret && meta.annotation(APPLIED_DIGEST).is_none() && !*is_intact => {}
             Live::Found(meta) if is_prunable(view.app, &meta) && !meta.is_terminating() => {
@@ -359,7 +394,8 @@ pub(super) fn removed(
     removed
 }
 
-/// Returns whether an object belongs to the App. After a restore, objects have no owner for a while.
+/// Returns whether an object belongs to the App. After a restore, objects have no owner for a
+/// while.
 pub(super) fn is_prunable(app: &App, object: &ObjectMeta) -> bool {
     object
         .controller()

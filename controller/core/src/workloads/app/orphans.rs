@@ -1,7 +1,10 @@
-//! Decides which objects an App orphans instead of deleting them. An orphaned object stays, and belongs to no App.
+//! Decides which objects an App orphans instead of deleting them. An orphaned object stays, and
+//! belongs to no App.
 //!
-//! - An *adopted* object existed before a revision listed it. It is not pruned until a revision with it has succeeded.
-//! - A rollback deletes no owner of a claim, because the garbage collector would then delete the claim.
+//! - An *adopted* object existed before a revision listed it. It is not pruned until a revision
+//!   with it has succeeded.
+//! - A rollback deletes no owner of a claim, because the garbage collector would then delete the
+//!   claim.
 //! - An orphaned object keeps the Secrets, ConfigMaps, Services and ServiceAccounts that it may
 //!   need. The references of a custom resource are unknown, so it may need all of them.
 
@@ -27,7 +30,8 @@ use crate::framework::time::add_seconds;
 use crate::framework::write::{ApiWrite, PatchType, Precondition};
 use crate::workloads::release_health::route_name;
 
-/// Maximum number of objects between a claim and an owner that is found. Each takes one round of live reads.
+/// Maximum number of objects between a claim and an owner that is found. Each takes one round of
+/// live reads.
 const MAX_INTERMEDIATE_OWNERS: usize = 3;
 
 /// Objects whose deletion would delete a claim.
@@ -38,7 +42,8 @@ struct ClaimOwners {
     read_problem: Option<String>,
 }
 
-/// Updates `status.adopted`. Must run before the objects of the target revision are added to `status.objects`.
+/// Updates `status.adopted`. Must run before the objects of the target revision are added to
+/// `status.objects`.
 pub(super) fn record_adoptions(view: &View, status: &mut AppStatus) {
     let is_foreign = |id: &ObjectId| {
         let Live::Found(meta) = view.live(id) else {
@@ -241,7 +246,8 @@ fn read_owners<'a>(
     owners
 }
 
-/// Returns the owners of an object, except pods: the claim of an ephemeral volume is meant to end with its pod.
+/// Returns the owners of an object, except pods: the claim of an ephemeral volume is meant to end
+/// with its pod.
 fn lasting_owners(object: &ObjectMeta) -> impl Iterator<Item = &OwnerReference> {
     object
         .owner_references
@@ -250,7 +256,8 @@ fn lasting_owners(object: &ObjectMeta) -> impl Iterator<Item = &OwnerReference> 
         .filter(|owner| !(owner.api_version == "v1" && owner.kind == Pod::KIND))
 }
 
-/// Returns the patch that removes the App's marks from an object. `remark` is the message of its event.
+/// Returns the patch that removes the App's marks from an object. `remark` is the message of its
+/// event.
 fn orphan(view: &View, id: &ObjectId, object: &ObjectMeta, remark: String) -> Option<PlannedWrite> {
     let owners: Vec<_> = object
         .owner_references
@@ -258,7 +265,11 @@ fn orphan(view: &View, id: &ObjectId, object: &ObjectMeta, remark: String) -> Op
         .flatten()
         .filter(|owner| !is_app(owner))
         .collect();
-    let metadata = json!({"ownerReferences": owners, "labels": {APP_LABEL: null}, "annotations": {APPLIED_DIGEST: null}});
+    let metadata = json!({
+        "ownerReferences": owners,
+        "labels": {APP_LABEL: null},
+        "annotations": {APPLIED_DIGEST: null},
+    });
     let patch = ApiWrite::Patch {
         target: live::reference(view.cache, view.app, id)?,
         subresource: None,

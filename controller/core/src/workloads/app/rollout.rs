@@ -84,7 +84,7 @@ impl<'a> Rollout<'a> {
                 Ok(write) => rollout.object_writes.extend(write),
                 Err(why) => {
                     plan.requeue_at(add_seconds(view.now, RETRY_SECONDS));
-                    rollout.blocker.get_or_insert(why);
+                    rollout.blocker.get_or_insert_with(|| why.to_string());
                 }
             }
         }
@@ -179,7 +179,7 @@ impl<'a> Rollout<'a> {
         plan: &mut Plan,
     ) -> (Readiness<'a>, Need) {
         match objects::apply(view, workload.entry, plan) {
-            Err(why) => (applying(), Need::Wait(why)),
+            Err(why) => (applying(), Need::Wait(why.to_string())),
             Ok(Some(mut write)) => {
                 if exits::stays_exited(view, workload)
                     && let Some(exited) = exits::apply_exited(view, workload)

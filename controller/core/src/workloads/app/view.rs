@@ -23,7 +23,8 @@ pub(super) enum Stage {
     RollingBack,
     /// It only repairs objects that are missing or belong to another revision.
     Settled,
-    /// It writes no objects: the revision has failed, and is not rolled back. It goes on if its workloads recover.
+    /// It writes no objects: the revision has failed, and is not rolled back. It goes on if its
+    /// workloads recover.
     Stopped,
 }
 
@@ -45,7 +46,7 @@ pub(super) struct View<'a> {
     pub stage: Stage,
     /// Number of the target revision.
     pub target: i64,
-    /// Whether the target is that of an automatic rollback or of `rollout undo`.
+    /// Whether an automatic rollback or `rollout undo` has chosen the target.
     pub is_rollback: bool,
 }
 
@@ -118,7 +119,8 @@ impl View<'_> {
         ))
     }
 
-    /// Makes a write that creates or adopts an object depend on the App. The cache may not show its deletion yet.
+    /// Makes a write that creates or adopts an object depend on the App. The cache may not show its
+    /// deletion yet.
     pub fn guarded(&self, write: PlannedWrite) -> PlannedWrite {
         write.guarded_by(self.app)
     }
