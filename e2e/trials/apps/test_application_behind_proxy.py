@@ -2,8 +2,6 @@
 
 import time
 
-import pytest
-
 from lab import images
 from lab.app import App
 from lab.traffic import Response, Visitors
@@ -36,10 +34,6 @@ volumes: {uploads: {}}
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="a service with a volume and no route counts as a database, which a rollback skips",
-)
 def test_application_behind_proxy(app: App) -> None:
     """The automatic rollback returns the only service that the release has changed."""
     app.load_image(images.busybox("site:1", cgi_layer("index.cgi", PAGE)))

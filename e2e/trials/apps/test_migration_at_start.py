@@ -1,7 +1,5 @@
 """Most packaged applications migrate their data at the start. The old version refuses that data."""
 
-import pytest
-
 from lab import images
 from lab.app import App
 from lab.traffic import Response
@@ -41,10 +39,6 @@ def second_release_has_ended(app: App) -> bool:
     return len(history) == 2 and history[1]["phase"] not in ("Progressing", "Observing")
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="a release is rolled back if its start takes four times as long as earlier starts",
-)
 def test_migration_at_start(app: App) -> None:
     """A new version whose first start takes two minutes is deployed, and not stopped halfway."""
     prepare_release(app, 1)

@@ -37,3 +37,11 @@ def test_slow_database(app: App) -> None:
     app.deploy()
     assert app.shell("web", "cat /tmp/index.html") == "ok"
     assert is_running(app, "proxy")
+
+
+def test_without_depends_on(app: App) -> None:
+    """The same holds if the file does not say which service the application needs."""
+    app.write_compose(PROJECT.replace("    depends_on: [db]\n", ""))
+
+    app.deploy()
+    assert app.shell("web", "cat /tmp/index.html") == "ok"

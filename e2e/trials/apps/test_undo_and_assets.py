@@ -4,8 +4,6 @@ This is the usual cure for stale assets (frappe_docker#790, compose#2127). With 
 the old image runs the service again.
 """
 
-import pytest
-
 from lab.app import App
 from trials.apps.releases import undo
 
@@ -27,10 +25,6 @@ volumes: {static: {}}
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="a rollback runs no one-shot service, and the next deployment finds no change",
-)
 def test_undo_and_assets(app: App) -> None:
     """After a rollback and a deployment of the old release, the files match the old code."""
     app.write_compose(PROJECT)

@@ -13,7 +13,7 @@ from trials.apps.programs import cgi_layer
 # The server starts in 3 s, and exits at the stop signal, whatever it is doing. Its listen backlog
 # is 9.
 PROJECT = """
-x-orlop: {rollout: {observation: 1s}}
+x-orlop: {rollout: {observation: 1s, progressDeadline: %(deadline)ds}}
 services:
   %(service)s:
     image: uploads:1
@@ -58,6 +58,8 @@ class UploadSite:
     ) -> Result:
         """Deploys a release. With another port than 8000, it never becomes ready."""
         values = {"service": service, "port": port, "release": release, "host": self.app.host}
+        # The site is down until a release that hangs has missed its deadline.
+        values["deadline"] = 300 if port == 8000 else 18
         self.app.write_compose(PROJECT % values)
         return self.app.deploy(check=check, timeout=400)
 

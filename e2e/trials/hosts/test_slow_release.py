@@ -35,10 +35,6 @@ def write_project(app: App, version: int) -> None:
 
 
 @pytest.mark.timed
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="The deadline of a release also counts the time in which its node reports nothing.",
-)
 def test_slow_release(servers: Servers, work: Path) -> None:
     """A sound release is not rolled back because the agent of its node stalls for 20 seconds."""
     app = App(servers.namespace, work)

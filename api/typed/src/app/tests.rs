@@ -141,3 +141,36 @@ fn changes_of_others_are_kept() {
         ["1Gi", "4Gi", "10Gi", "10Gi"].map(Value::from),
     );
 }
+
+#[test]
+fn revision_with_an_adaptive_deadline_keeps_its_digest() {
+    let mut stored = json!(AppSpec::default());
+    stored["rollout"]["adaptiveDeadline"] = json!(true);
+    let revision = Revision {
+        digest: digest(&stored),
+        ..Revision::default()
+    };
+    assert!(revision.verified_spec(&stored).is_some());
+}
+
+#[test]
+fn longest_deadline_of_a_workload_counts() {
+    let mut web = workload("Deployment", "web", "");
+    web["spec"] = json!({"progressDeadlineSeconds": 30});
+    let mut task = workload("Job", "migrate", "");
+    assert_eq!(spec(std::slice::from_ref(&web)).declared_deadline(), 30);
+    assert_eq!(spec(&[web.clone(), task.clone()]).declared_deadline(), 300);
+
+    task["spec"] = json!({"activeDeadlineSeconds": 3600});
+    assert_eq!(spec(&[web, task]).declared_deadline(), 3600);
+}
+
+#[test]
+fn unknown_rollback_policy_is_refused() {
+    let mut web = workload("Deployment", "web", "");
+    web["metadata"]["annotations"][ROLLBACK] = json!("false");
+    assert!(matches!(
+        spec(&[web]).validate(),
+        Err(SpecError::InvalidRollback(..))
+    ));
+}

@@ -184,3 +184,40 @@ fn anonymous_volume_without_a_claim_is_lost_with_its_pod() {
     let expected = "data loss: Deployment/db: the files in its anonymous volume /data are deleted with its pods";
     assert_eq!(lines(&old, &new, None)[1], expected);
 }
+
+#[test]
+fn plan_names_an_image_that_stays_and_asks_before_a_downgrade() {
+    let spec = |entry| AppSpec {
+        objects: vec![entry],
+        ..AppSpec::default()
+    };
+    let current = Current {
+        applied: spec(database("db:2@sha256:2", "one", "a")),
+        ..Current::default()
+    };
+    let started = json!({"writer": {"service": "db", "volume": {"claim": "a"}},
+        "image": "db:2@sha256:2", "earlier": ["db:1@sha256:1"]});
+    let app = json!({"metadata": {}, "spec": current.applied,
+        "status": {"phase": "Succeeded", "startedImages": [started]}});
+    let app: App = serde_json::from_value(app).unwrap();
+
+    for (image, policy, stays, asks) in [
+        ("db:2@sha256:2", None, false, false),
+        ("db:3@sha256:3", None, true, false),
+        ("db:2@sha256:moved", None, true, false),
+        ("db:1@sha256:1", None, true, true),
+        ("db:1@sha256:moved", None, true, true),
+        ("db:1@sha256:1", Some("always"), false, false),
+    ] {
+        let mut entry = database(image, "two", "a");
+        if let Some(policy) = policy {
+            entry["metadata"]["annotations"] = json!({api_typed::app::ROLLBACK: policy});
+        }
+        let change = Change::Revision(spec(entry));
+        let plan = plan("prod", "shop", Some(&app), &current, &change).unwrap();
+
+        let has_hint = plan.warnings.concat().contains("x-orlop.rollback: always");
+        assert_eq!(has_hint, stays, "{image}");
+        assert_eq!(plan.data_loss.iter().any(is_downgrade), asks, "{image}");
+    }
+}

@@ -68,3 +68,53 @@ fn rollback_orphans_direct_and_indirect_owners_of_claims() {
     assert_eq!(shop.phases(), "1 Succeeded, 2 RolledBack");
     assert_eq!(shop.0.names("configmaps"), "db queue shard");
 }
+
+/// Returns a cluster whose second revision adds an object that owns a claim, and will fail. A Role
+/// stands for the custom resource, because the references of a Role are unknown too.
+fn with_database() -> Shop {
+    let service = |name| object("v1", "Service", name, json!({"selector": {"app": name}}));
+    let mut shop = Shop::with(&[web("v1")]);
+    shop.deploy(&[
+        web("unready"),
+        deployment("added", "v1", ""),
+        service("added"),
+        object("rbac.authorization.k8s.io/v1", "Role", "db", Value::Null),
+        service("db"),
+        object("v1", "Secret", "login", Value::Null),
+    ]);
+
+    let uid = shop.0.get("roles", "db")["metadata"]["uid"].clone();
+    let owner = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role",
+        "name": "db", "uid": uid});
+    let claim = json!({"metadata": {"name": "rows", "ownerReferences": [owner]}, "spec": {}});
+    shop.0.put("persistentvolumeclaims", claim);
+    shop
+}
+
+#[test]
+fn owner_of_a_claim_keeps_its_secrets_and_services() {
+    let mut shop = with_database();
+    shop.wait(301);
+
+    assert_eq!(shop.phases(), "1 Succeeded, 2 RolledBack");
+    let names = ["deployments", "roles", "secrets", "services"].map(|kind| shop.0.names(kind));
+    assert_eq!(names, ["web", "db", "login", "db"]);
+}
+
+#[test]
+fn unreadable_owner_is_reported_and_keeps_no_deployment() {
+    let mut shop = with_database();
+    shop.0.server_available = false;
+    shop.wait(301);
+
+    assert_eq!(shop.images(), "web:v1");
+    assert!(
+        shop.ready().contains("cannot read Role/db"),
+        "{}",
+        shop.ready()
+    );
+
+    shop.0.server_available = true;
+    shop.wait(2);
+    assert_eq!(shop.phases(), "1 Succeeded, 2 RolledBack");
+}
