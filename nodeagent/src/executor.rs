@@ -15,7 +15,7 @@ use api_typed::object::Object as _;
 use client::ListScope;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
-use cri::{ContainerId, Image, Mount, RuntimeError, SandboxStatus};
+use cri::{ContainerId, Image, Mount, RuntimeError, SandboxId, SandboxStatus};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
@@ -33,6 +33,7 @@ pub(crate) use self::status_writer::{delete_pod, patch_status};
 use crate::context::{KubeletContext, retry_until_listed};
 use crate::image_manager::ImageManager;
 use crate::pod_worker::{ActionExecutor, EventQueue};
+use crate::volumes::project_files;
 use crate::{container_file, container_log, endpoint_drain, host_path, prober, volumes};
 
 /// Entries of a pod's directory that containers can write: `/etc/hosts`, `/etc/resolv.conf`,
@@ -43,6 +44,9 @@ pub(crate) const MANAGED_FILES: [&str; 4] = ["etc-hosts", "resolv.conf", "hostna
 pub(crate) trait NodePods: Send + Sync {
     /// Whether a pod should still run.
     fn is_syncing(&self, uid: &str) -> bool;
+
+    /// Returns the pods that should still run, except for the pod with this UID.
+    fn other_running_pods(&self, uid: &str) -> Vec<Arc<Pod>>;
 
     /// Checks whether the node has enough resources for a running pod's new resource requests.
     fn fits(&self, pod: &Pod) -> Result<(), ResizeError>;
@@ -414,6 +418,14 @@ fn record_event(recorder: &EventRecorder, pod: &Pod, event_info: PodEventInfo) {
     recorder.record(event);
 }
 
+/// Returns the pods that may share project files with a pod.
+fn file_sharers(pods: &Weak<dyn NodePods>, pod: &Pod) -> Vec<Arc<Pod>> {
+    match pods.upgrade() {
+        Some(pods) if project_files::are_used(pod) => pods.other_running_pods(pod.uid()),
+        _ => Vec::new(),
+    }
+}
+
 fn config_error(error: impl std::fmt::Display) -> CreateContainerError {
     CreateContainerError::Config(error.to_string())
 }
@@ -443,13 +455,7 @@ async fn execute(
         PodAction::RunSandbox { attempt } => {
             PodEvent::SandboxStarted(run_sandbox(node, pods, pod, attempt).await)
         }
-        PodAction::StopSandbox(id) => {
-            let outcome = ignore_not_found(node.runtime.stop_sandbox(&id).await);
-            if let Err(error) = &outcome {
-                tracing::warn!(sandbox = id.0, %error, "cannot stop a sandbox, will retry");
-            }
-            PodEvent::SandboxStopped(id, outcome)
-        }
+        PodAction::StopSandbox(id) => stop_sandbox(executor, pod, id).await,
         PodAction::RemoveSandbox(id) => {
             let outcome = ignore_not_found(node.runtime.remove_sandbox(&id).await);
             if let Err(error) = &outcome {
@@ -467,9 +473,13 @@ async fn execute(
             let with_resources = resources
                 .map(|resources| Arc::new(pod::with_resources(pod, &container, &resources)));
             let pod = with_resources.as_ref().unwrap_or(pod);
-            let outcome = node
-                .create_container(pod, &container, attempt, &sandbox, image, *first_seen)
-                .await;
+            let outcome = match project_files::prepare(node, pod, &file_sharers(pods, pod)).await {
+                Ok(()) => {
+                    node.create_container(pod, &container, attempt, &sandbox, image, *first_seen)
+                        .await
+                }
+                Err(error) => Err(error),
+            };
             PodEvent::Created { container, outcome }
         }
         PodAction::StartContainer { container, id } => PodEvent::Started {
@@ -525,6 +535,18 @@ async fn execute(
         PodAction::RecordEvent(_) | PodAction::Log(_) => return None,
     };
     Some(event)
+}
+
+/// Stops a sandbox, and leaves the project files of its pod to the pods that share them.
+async fn stop_sandbox(executor: &PodActionExecutor, pod: &Arc<Pod>, id: SandboxId) -> PodEvent {
+    let node = &executor.node;
+    let outcome = ignore_not_found(node.runtime.stop_sandbox(&id).await);
+    if let Err(error) = &outcome {
+        tracing::warn!(sandbox = id.0, %error, "cannot stop a sandbox, will retry");
+    }
+
+    project_files::hand_over(node, pod, &file_sharers(&executor.pods, pod)).await;
+    PodEvent::SandboxStopped(id, outcome)
 }
 
 /// Provides the images of a container, and reports when a pull begins.

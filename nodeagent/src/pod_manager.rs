@@ -539,6 +539,12 @@ impl NodePods for PodManager {
         handle.is_some_and(|handle| handle.state_machine().state() == PodWorkerState::Syncing)
     }
 
+    fn other_running_pods(&self, uid: &str) -> Vec<Arc<Pod>> {
+        let mut pods = self.active_pods();
+        pods.retain(|pod| pod.uid() != uid && self.is_syncing(pod.uid()));
+        pods
+    }
+
     fn fits(&self, pod: &Pod) -> Result<(), ResizeError> {
         let active = self.active_pods();
         let others = active

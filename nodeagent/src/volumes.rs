@@ -16,6 +16,7 @@ mod env_files;
 mod host_path;
 mod image;
 mod nfs;
+pub(crate) mod project_files;
 mod projected;
 mod secret;
 mod subpath;
