@@ -47,6 +47,14 @@ pub struct RolloutArgs {
     /// Run all steps of all builds, also if nothing has changed
     #[arg(long)]
     pub no_cache: bool,
+    /// Deploy your version of a mounted file although a service has changed it too, such as
+    /// ./config/app.conf. A directory stands for all such files in it; can be repeated
+    #[arg(long, value_name = "PATH", conflicts_with = "watch")]
+    pub use_local: Vec<String>,
+    /// Keep the cluster's version of a mounted file or directory, and leave out the changes that
+    /// you have made to it so far; can be repeated
+    #[arg(long, value_name = "PATH", conflicts_with = "watch")]
+    pub use_cluster: Vec<String>,
     /// What to wait for
     #[arg(long, value_name = "STATE", default_value = "succeeded", default_missing_value = "succeeded",
         num_args = 0..=1, require_equals = true)]

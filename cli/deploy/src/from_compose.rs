@@ -10,38 +10,27 @@ use api_typed::app::{APP_LABEL, SERVICE_LABEL, template_owner};
 use api_typed::object::{Object as _, TypedObject};
 use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
 use builder_core::BuildOptions;
-use command_plan::{Action, Object, Step};
 use compose_core::{
-    BuildSecret, Cluster, Inputs, LocalPath, MountSource, PACKED_FILE, Refused, Requirements,
-    Selected, Translation, object_name, service_label,
+    BuildSecret, Cluster, Inputs, LocalPath, Refused, Requirements, Selected, Translation,
+    object_name, service_label,
 };
 use compose_model::Project;
 use image_commands::build::{BuildRequest, Contexts, Dockerfile};
-use image_commands::lookup;
-use image_commands::pack::PackedImage;
 use k8s_openapi::api::core::v1::{self as core, ConfigMap};
 use k8s_openapi::api::networking::v1::Ingress;
-use kubectl::report;
 use oci::ImageName;
 use oci::name::DEFAULT_TAG;
 
 use crate::builds::Build;
 use crate::cluster::{self, State, Target, unless_forbidden};
+use crate::directories::Directories;
 use crate::draft::{Deployment, Draft, Images};
-use crate::output::progress;
 use crate::project::{Disk, own_directory, print_warnings, read_limited};
 use crate::watch::{Root, Watcher};
 use crate::{access, review, variables};
 
 /// Maximum size of the data of a Secret.
 const MAX_SECRET_SIZE: usize = 1 << 20;
-
-/// Files of a relative mount that the cluster lacks.
-struct Upload {
-    path: PathBuf,
-    name: ImageName,
-    image: PackedImage,
-}
 
 /// Returns the revision for a project. Nothing is changed before all that can be checked has been.
 /// If a service is named, only its pod template is complete, and only its images are built.
@@ -81,7 +70,9 @@ pub async fn draft(
         Images::find(deployment, builds, &required.images),
         read_cluster(deployment, &required)
     )?;
-    let (paths, uploads) = pack_mounts(deployment, &required.mounts, &cluster).await?;
+    let filled = BTreeSet::new();
+    let directories =
+        Directories::plan(deployment, project, &required.mounts, &cluster, &filled).await?;
     let mut inputs = Inputs {
         images: images.expected(deployment).await,
         files: required
@@ -89,19 +80,15 @@ pub async fn draft(
             .iter()
             .map(|path| (path.clone(), read_secret(path)))
             .collect(),
-        paths,
+        paths: directories.paths.clone(),
         hash_key: deployment.state.hash_key.clone(),
         cluster,
     };
     let mut translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
-    let upload_steps = uploads
-        .iter()
-        .map(|upload| upload_step(&options.namespace, &upload.path));
-    let pending = images
-        .pending(&options.namespace)
-        .into_iter()
-        .chain(upload_steps)
-        .collect();
+    let claim_steps = directories.claim_steps(&options.namespace);
+    let mut pending = images.pending(&options.namespace);
+    pending.extend(directories.image_steps(&options.namespace));
+    pending.extend(claim_steps.clone());
 
     let recreated = flags
         .up
@@ -130,22 +117,18 @@ pub async fn draft(
 
     let stored = images.store(deployment).await?;
     variables::store_generated(&deployment.target, &deployment.state).await?;
-    for Upload { path, name, image } in uploads {
-        progress(deployment.flags, &format!("Uploading {}", path.display()));
-        let pushed = image.push(&deployment.target.client, &name).await;
-        pushed.with_context(|| format!("cannot upload {}", path.display()))?;
-    }
     if inputs.images != stored || inputs.hash_key != deployment.state.hash_key {
         (inputs.images, inputs.hash_key) = (stored, deployment.state.hash_key.clone());
         translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
     }
+    directories.copy(deployment, &translation.spec).await?;
     if let Some(service) = service {
         translation
             .warnings
             .retain(|warning| warning.message.starts_with(&format!("services.{service}")));
     }
     print_warnings(&translation.warnings);
-    draft(&translation, &deployment.state, Vec::new())
+    draft(&translation, &deployment.state, claim_steps)
 }
 
 /// Gets the confirmation of [`access::confirm`] for a draft, or only for the pod of one service.
@@ -185,15 +168,6 @@ fn scaled(project: &Project, scale: &[(String, u32)]) -> Result<Project> {
         service.scale = Some(i64::from(*replicas));
     }
     Ok(project)
-}
-
-fn upload_step(namespace: &str, path: &Path) -> Step {
-    let path = path.display().to_string();
-    Step::new(
-        Action::Upload,
-        Object::new("Image", namespace, &path),
-        format!("upload {path}"),
-    )
 }
 
 /// Returns a Compose project, and sets the directory of the deployment.
@@ -350,59 +324,6 @@ pub async fn build(
         repositories,
         request,
     })
-}
-
-/// Packs the sources of relative mounts. Returns what each is, and the images that the cluster lacks.
-async fn pack_mounts(
-    deployment: &Deployment<'_>,
-    mounts: &[MountSource],
-    cluster: &Cluster,
-) -> Result<(BTreeMap<PathBuf, LocalPath>, Vec<Upload>)> {
-    let mut paths = BTreeMap::new();
-    let mut uploads = Vec::new();
-    for mount in mounts {
-        let path = mount.path.clone();
-        let needs_image = mount.needs_image(cluster);
-        if needs_image {
-            deployment.watcher.track(Root::Tree(path.clone()));
-        }
-        let mut local = local_path(&path)?;
-        let entry = if matches!(local, LocalPath::File(_)) {
-            PACKED_FILE
-        } else {
-            ""
-        };
-        if let (LocalPath::File(reference) | LocalPath::Directory(reference), true) =
-            (&mut local, needs_image)
-        {
-            let source = path.clone();
-            let image =
-                tokio::task::spawn_blocking(move || PackedImage::new(&source, entry)).await?;
-            let image = image.with_context(|| format!("cannot mount {}", path.display()))?;
-            let name = ImageName::new(&deployment.target.namespace, &mount.repository)?;
-            let pinned = ImageName {
-                digest: Some(image.digest().clone()),
-                ..name.clone()
-            };
-            *reference = Some(pinned.to_string());
-            if lookup::find(&deployment.state.images, &pinned).is_none() {
-                if let Some(private) = &image.private_file {
-                    report!(
-                        "warning: {} is mounted from an image, which everyone who may view the namespace can \
-                         pull; if it is confidential, use `secrets` instead",
-                        private.display()
-                    );
-                }
-                uploads.push(Upload {
-                    path: path.clone(),
-                    name,
-                    image,
-                });
-            }
-        }
-        paths.insert(path, local);
-    }
-    Ok((paths, uploads))
 }
 
 async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> Result<Cluster> {

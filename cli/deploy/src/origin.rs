@@ -1,6 +1,6 @@
 //! Where a project is and how it was loaded, and whether that differs from the last deployment.
 
-mod git;
+pub mod git;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

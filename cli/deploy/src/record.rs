@@ -47,6 +47,9 @@ pub struct Record {
     /// question.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub allowed: BTreeSet<String>,
+    /// Fingerprints of the deployed project directories, by the names of their claims.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<String, String>,
     /// Where the project was, and how it was loaded.
     pub origin: Option<Origin>,
     /// User, computer and directory of the deployment.

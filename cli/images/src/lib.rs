@@ -9,14 +9,14 @@ mod archive;
 pub mod build;
 mod copy;
 mod error;
-mod file_mode;
+pub mod file_mode;
 pub mod image;
 pub mod lookup;
 mod names;
 mod output;
 pub mod pack;
 pub mod progress;
-mod recovery_file;
+pub mod recovery_file;
 #[cfg(test)]
 mod tests;
 mod tree;

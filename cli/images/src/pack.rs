@@ -1,12 +1,12 @@
-//! Packs a file or directory into an image with one layer, for an image volume.
+//! Packs public, read-only files into an image with one layer, for an image volume.
 //!
-//! The digest depends only on names, contents and executable bits, as a commit of Git does. The layer is not compressed,
-//! because the output of a compressor differs between its versions.
+//! The digest depends only on names, contents and executable bits, as a commit of Git does. The
+//! layer is not compressed, because the output of a compressor differs between its versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
@@ -23,19 +23,16 @@ use crate::progress::Progress;
 use crate::recovery_file;
 
 /// Maximum size of the files of an image.
-const MAX_BYTES: u64 = 1 << 30;
+pub const MAX_BYTES: u64 = 1 << 30;
 /// Maximum number of files of an image.
-const MAX_FILES: usize = 100_000;
-/// Owner of the content of a directory: the first user of a Linux host, as which many images run so that they can write
-/// to bind mounts. The real owner differs between checkouts.
-const DIRECTORY_OWNER: u64 = 1000;
+pub const MAX_FILES: usize = 100_000;
+/// Owner that stands for the deploying user, who differs between checkouts.
+const DEPLOYING_USER: u64 = 1000;
 
 /// Image in a temporary file.
 pub struct PackedImage {
     root: Document,
     blobs: LocalBlobs,
-    /// First file or directory that other users of this host cannot read, or that is named `.env`.
-    pub private_file: Option<PathBuf>,
 }
 
 struct Packer<W: Write> {
@@ -46,27 +43,21 @@ struct Packer<W: Write> {
     mtime: u64,
     files: usize,
     bytes: u64,
-    private_file: Option<PathBuf>,
 }
 
 // === impl PackedImage ===
 
 impl PackedImage {
-    /// Packs `source` at the path `name` of the image; with an empty name, a directory is its root. Everybody can read the
-    /// files. Blocks.
+    /// Packs `source` at the path `name` of the image; with an empty name, a directory is its root.
+    /// Everybody can read the files. Blocks.
     ///
     /// # Errors
     /// If a file cannot be read or is a recovery file, or there are too many files.
     pub fn new(source: &Path, name: &str) -> Result<Self> {
         let metadata =
             fs::metadata(source).with_context(|| format!("cannot read {}", source.display()))?;
-        let owner = if metadata.is_dir() {
-            DIRECTORY_OWNER
-        } else {
-            0
-        };
-        let mut private_file = None;
-        let mut write = |mtime| {
+        let owner = if metadata.is_dir() { DEPLOYING_USER } else { 0 };
+        let write = |mtime| {
             Slice::temporary()?.append(|spool| {
                 let tar = Builder::new(BufWriter::with_capacity(1 << 18, spool));
                 let mut packer = Packer {
@@ -75,10 +66,8 @@ impl PackedImage {
                     mtime,
                     files: 0,
                     bytes: 0,
-                    private_file: None,
                 };
                 packer.add(source, if name.is_empty() { "." } else { name }, &metadata)?;
-                private_file = packer.private_file;
                 Ok(packer.tar.into_inner()?.flush()?)
             })
         };
@@ -101,7 +90,6 @@ impl PackedImage {
         Ok(Self {
             root: Document::encode(Manifest::image(config, vec![descriptor])),
             blobs,
-            private_file,
         })
     }
 
@@ -146,10 +134,6 @@ impl<W: Write> Packer<W> {
             "it has more than {MAX_FILES} files; use a volume"
         );
         let (permissions, _) = mode_and_inode(metadata);
-        let is_private = !metadata.is_symlink() && permissions & 0o004 == 0;
-        if is_private || path.ends_with(".env") {
-            self.private_file.get_or_insert_with(|| path.to_owned());
-        }
         let mut header = Header::new_gnu();
         let mode = if metadata.is_dir() || permissions & 0o100 != 0 {
             0o755
@@ -237,24 +221,6 @@ mod tests {
             )
         });
         (image.digest().clone(), entries.collect())
-    }
-
-    #[test]
-    fn file_that_others_cannot_read_is_reported() {
-        let dir = tempfile::tempdir().unwrap();
-        for (name, mode, is_reported) in [
-            ("a", 0o644, false),
-            ("key", 0o600, true),
-            (".env", 0o644, true),
-        ] {
-            let path = dir.path().join(name);
-            fs::write(&path, "x").unwrap();
-            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(
-                PackedImage::new(&path, "file").unwrap().private_file,
-                is_reported.then_some(path)
-            );
-        }
     }
 
     #[test]

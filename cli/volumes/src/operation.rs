@@ -31,6 +31,8 @@ pub enum Operation {
     Commit,
     /// Finishes an interrupted commit, or else discards the staged files.
     Recover,
+    /// Request of a deployment to the claim of a project directory.
+    Directory(directory_core::Layout, directory_core::Request),
 }
 
 /// Response to [`Operation::Inspect`].

@@ -53,6 +53,10 @@ fn execute(
             respond(output, &staging::stage(root, &directory, input)?)
         }
         Operation::Commit => staging::commit(root).and_then(|()| respond(output, &())),
+        Operation::Directory(layout, request) => {
+            let store = directory_store::Store::new(root, layout);
+            directory_store::respond(&store, &request, input, output)
+        }
         Operation::Recover => respond(output, &staging::recover(root)?),
     }
 }

@@ -88,7 +88,7 @@ pub(crate) fn keep<'a>(
         );
     }
 
-    let mut claim = claim_object(&VolumeExtension::default(), None);
+    let mut claim = claim_object(&VolumeExtension::default());
     claim["metadata"]["labels"] = json!({ANONYMOUS_LABEL: workload.name});
     cx.add(&key, CLAIM, &first, claim.clone());
     if !needs_stateful_set(cx, workload, template) {

@@ -47,7 +47,7 @@ pub(crate) fn add(
         let mut image = member.image.clone();
         if let Some(reference) = &hook.image {
             image = images::named(cx, reference, PullPolicy::Missing);
-            mounts.seeds.retain(|_, seed| seed.volume.is_some());
+            mounts.seeds.clear();
         }
         let name = format!("{name}-pre-start-{index}");
         let container = container(

@@ -1,6 +1,6 @@
 //! The extension `x-orlop` of a project, a service, a build and a volume.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use api::quantity::Quantity;
 use api_typed::app::RollbackPolicy;
@@ -15,24 +15,13 @@ use crate::names;
 pub(crate) const EXTENSION: &str = "x-orlop";
 
 #[derive(Default)]
-pub(crate) struct ProjectExtension<'a> {
+pub(crate) struct ProjectExtension {
     pub issuer: Option<String>,
     pub auto_rollback: Option<bool>,
     pub progress_deadline: Option<u32>,
     pub observation: Option<u32>,
     /// Default for all claims.
     pub replication: Replication,
-    /// By the path of a directory, as written.
-    pub mounts: BTreeMap<&'a str, (DirectoryPolicy, Key<'a>)>,
-}
-
-/// Handling of a mounted directory in a deployment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DirectoryPolicy {
-    /// It is data: the cluster's copy stays as it is.
-    Keep,
-    /// It is part of the revision: each pod starts with a copy.
-    Replace,
 }
 
 #[derive(Default)]
@@ -69,7 +58,7 @@ pub(crate) struct Replication {
     pub failover: Option<&'static str>,
 }
 
-pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
+pub(crate) fn of_project(cx: &mut Context<'_>) -> ProjectExtension {
     let key = Key::new(&cx.project.source, "").at(EXTENSION);
     let rollout = key.at("rollout");
     let mounts = key.at("mounts");
@@ -83,18 +72,11 @@ pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
         &rollout,
         &["autoRollback", "observation", "progressDeadline"],
     );
-    if mounts.is_set() && mounts.entries().is_empty() {
-        cx.refuse(&mounts, "must be a mapping, such as {./data: keep}");
+    if mounts.is_set() {
+        let message = "is ignored: a deployment now copies the files that you have changed, and \
+                       keeps the files that the service has written; remove the key";
+        cx.warn(&mounts, message);
     }
-    let policy = |text: &str| match text {
-        "keep" => Some(DirectoryPolicy::Keep),
-        "replace" => Some(DirectoryPolicy::Replace),
-        _ => None,
-    };
-    let mounts = mounts.entries().into_iter();
-    let mounts = mounts
-        .filter_map(|(path, key)| Some((path, (scalar(cx, &key, "keep or replace", policy)?, key))))
-        .collect();
     ProjectExtension {
         issuer: scalar(
             cx,
@@ -108,7 +90,6 @@ pub(crate) fn of_project<'a>(cx: &mut Context<'a>) -> ProjectExtension<'a> {
         progress_deadline: duration(cx, &rollout.at("progressDeadline"), 1),
         observation: duration(cx, &rollout.at("observation"), 0),
         replication: replication(cx, &key),
-        mounts,
     }
 }
 

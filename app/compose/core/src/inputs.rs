@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use api_typed::app::AppSpec;
+use api_typed::app::{AppSpec, pod_template};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::storage::{selected_node, volume_name};
+use directory_core::FILES_PREFIX;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Service};
 use oci::ContainerConfig;
 
@@ -69,7 +70,7 @@ pub struct Image {
 }
 
 /// State of the local path that a relative mount names.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, derive_more::Debug, PartialEq, Eq)]
 pub enum LocalPath {
     /// Nothing.
     Missing,
@@ -78,6 +79,21 @@ pub enum LocalPath {
     File(Option<String>),
     /// A directory, with the pinned reference of an image that has its content at the root.
     Directory(Option<String>),
+    /// Read-only files that are private, or need their owners and modes.
+    Secret {
+        /// Data of a [packed](directory_core::PACKED) Secret.
+        #[debug(skip)]
+        data: BTreeMap<String, Vec<u8>>,
+        /// Whether the path is a single file.
+        is_file: bool,
+    },
+    /// Files that the client copies into the claim of the path.
+    Claim {
+        /// ID of their version.
+        version: String,
+        /// Whether the path is a single file.
+        is_file: bool,
+    },
 }
 
 /// State of the cluster. `None` and empty lists stand for what is unknown, or what the user may not list.
@@ -127,6 +143,18 @@ impl FromStr for HostOption {
     }
 }
 
+// === impl LocalPath ===
+
+impl LocalPath {
+    pub(crate) fn is_file(&self) -> bool {
+        match self {
+            Self::Missing | Self::Directory(_) => false,
+            Self::File(_) => true,
+            Self::Secret { is_file, .. } | Self::Claim { is_file, .. } => *is_file,
+        }
+    }
+}
+
 // === impl Cluster ===
 
 impl Cluster {
@@ -139,7 +167,7 @@ impl Cluster {
     }
 
     /// Returns a claim of the namespace that has a volume.
-    pub(crate) fn bound_claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
+    pub fn bound_claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
         self.claim(name)
             .filter(|claim| volume_name(claim).is_some())
     }
@@ -153,6 +181,13 @@ impl Cluster {
             .iter()
             .find(|volume| volume_name(claim) == Some(volume.name()));
         volume.map_or(selected_node(claim), node_of)
+    }
+
+    /// Returns the version of a project directory that the pods of the App name for its claim.
+    pub fn files_version(&self, claim: &str) -> Option<&str> {
+        let key = format!("{FILES_PREFIX}{claim}");
+        let mut templates = self.previous_objects().filter_map(pod_template);
+        templates.find_map(|template| template["metadata"]["annotations"][&key].as_str())
     }
 
     /// Returns the current objects of the App.

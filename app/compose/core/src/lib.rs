@@ -32,9 +32,11 @@ mod placement;
 mod plan;
 mod pod;
 mod ports;
+mod project_paths;
 mod replicas;
 mod rollout;
 mod secret;
+pub mod seeded_claims;
 mod selection;
 mod services;
 mod storage;
@@ -60,7 +62,7 @@ pub use plan::{Current, is_downgrade, plan, summary};
 pub use replicas::{replica_remarks, replicate_by_default};
 pub use secret::HashedSecret;
 pub use selection::Selected;
-pub use storage::{FILLED_FROM, volume_claims};
+pub use storage::volume_claims;
 pub use translate::{requirements, translate};
 pub use variables::{
     Changes, VARIABLES_KEY, VariableError, Variables, check_changes, with_changes,

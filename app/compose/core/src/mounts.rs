@@ -1,4 +1,5 @@
-//! Mounts of a container: `volumes`, `volumes_from`, `tmpfs`, `shm_size`, `secrets`, `configs` and the image's `VOLUME`.
+//! Mounts of a container: `volumes`, `volumes_from`, `tmpfs`, `shm_size`, `secrets`, `configs`
+//! and the image's `VOLUME`.
 
 mod files;
 
@@ -7,6 +8,7 @@ use std::path::Path;
 
 use api_typed::container_options::{Seed, is_time_zone_path};
 use compose_model::{Mount, MountKind, Service, parse_bytes};
+use directory_core::{FILES, FILES_PREFIX, Layout, PACKED};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Key};
@@ -14,9 +16,8 @@ use crate::images;
 use crate::member::Member;
 use crate::names::{object_name, path_name};
 use crate::outputs::{PACKED_FILE, PullPolicy};
-use crate::storage::{
-    CONTENT, Source, Storage, client_path, in_memory, is_engine_socket, is_shared,
-};
+use crate::project_paths::client_path;
+use crate::storage::{CONTENT, Source, Storage, in_memory, is_engine_socket, is_shared};
 use crate::template::Template;
 
 /// A mount with its volume.
@@ -29,8 +30,8 @@ struct Mounted {
     read_only: bool,
     is_anonymous: bool,
     seed: Option<Seed>,
-    /// Image volume that `seed` names.
-    seed_image: Option<String>,
+    /// Value of the annotation that tells the node which project files the volume needs.
+    files: Option<String>,
 }
 
 /// Mounts by path. So a directory is mounted before those in it.
@@ -78,7 +79,7 @@ pub(crate) fn add(
             read_only,
             is_anonymous,
             seed,
-            seed_image,
+            files,
         } = mounted;
         if is_anonymous && !read_only && !member.renews_volumes {
             template.anonymous.insert(name.clone(), path.clone());
@@ -86,7 +87,7 @@ pub(crate) fn add(
         // A shared claim ties its pods neither to one node nor to one writer.
         let claim = source["persistentVolumeClaim"]["claimName"]
             .as_str()
-            .filter(|it| !is_shared(cx, it));
+            .filter(|claim| !is_shared(cx, claim));
         let host_path = source["hostPath"]["path"].as_str();
         // As a `hostPath` volume, a time zone file would need the Pod Security level `privileged`.
         if let Some(file) = host_path
@@ -99,12 +100,10 @@ pub(crate) fn add(
         template.host_paths.extend(host_path.map(str::to_owned));
         template.is_exclusive |=
             !read_only && (claim.or(host_path).is_some() || source["nfs"].is_object());
-        if let Some((name, image)) = seed
-            .as_ref()
-            .and_then(|seed| seed.volume.clone())
-            .zip(seed_image)
-        {
-            template.volumes.insert(name, image_volume(&image));
+        if let Some(files) = files {
+            template
+                .annotations
+                .insert(format!("{FILES_PREFIX}{name}"), files);
         }
         result.seeds.extend(seed.map(|seed| (path.clone(), seed)));
         fields["name"] = json!(name);
@@ -160,11 +159,11 @@ fn normalized(path: &str) -> String {
 fn image_volumes(member: &Member<'_>, mounts: &Mounts) -> Vec<String> {
     // Docker puts an anonymous volume over a part of a named one, whose owner expects the files in the named one.
     let is_covered = |path: &String| {
-        mounts.iter().any(|(mounted, it)| {
+        mounts.iter().any(|(mounted, mount)| {
             let is_kept = ["persistentVolumeClaim", "hostPath", "nfs"]
                 .iter()
-                .any(|kind| it.volume.1[kind].is_object());
-            mounted == path || (is_kept && !it.read_only && Path::new(path).starts_with(mounted))
+                .any(|kind| mount.volume.1[kind].is_object());
+            mounted == path || (is_kept && !mount.read_only && Path::new(path).starts_with(mounted))
         })
     };
     let paths = member
@@ -190,10 +189,7 @@ fn inherited(
     for (index, text) in service.volumes_from.iter().enumerate() {
         let key = Key::of(service).at("volumes_from").at(index);
         let (name, mode) = text.split_once(':').unwrap_or((text, ""));
-        let Some(other) = members
-            .get(name)
-            .filter(|_| ["", "ro", "rw"].contains(&mode))
-        else {
+        let (Some(other), "" | "ro" | "rw") = (members.get(name), mode) else {
             cx.refuse(
                 &key,
                 "must name an active service; mount a named volume instead",
@@ -209,9 +205,9 @@ fn inherited(
             .service
             .volumes
             .iter()
-            .filter(|it| it.kind == MountKind::Volume && it.source.is_none());
+            .filter(|mount| mount.kind == MountKind::Volume && mount.source.is_none());
         for path in anonymous
-            .map(|it| it.target.clone())
+            .map(|mount| mount.target.clone())
             .chain(image_volumes(other, &mounts))
         {
             let message = format!(
@@ -234,8 +230,8 @@ fn add_own(cx: &mut Context<'_>, storage: &Storage<'_>, service: &Service, mount
         let key = Key::of(service).at("volumes").at(index);
         let path = normalized(&mount.target);
         if is_engine_socket(mount) {
-            let message = "the cluster has no Docker socket; remove the mount, or the service if it needs Docker. For routing, \
-                 use x-orlop.host";
+            let message = "the cluster has no Docker socket; remove the mount, or the service if \
+                           it needs Docker. For routing, use x-orlop.host";
             cx.refuse(&key, message);
         } else if !mount.target.starts_with('/') || path == "/" {
             cx.refuse(
@@ -268,8 +264,8 @@ fn mounted(
             let local =
                 client_path(cx.project, mount).and_then(|(path, _)| storage.paths.get(path));
             let mut mounted = match local {
-                Some((name, source)) => from_source(service, mount, name, source),
-                None => from_source(service, mount, name, storage.volumes.get(name)?),
+                Some((name, source)) => from_source(name, source),
+                None => from_source(name, storage.volumes.get(name)?),
             };
             let volume = cx.project.volumes.get(name)?;
             mounted.read_only |= volume.bound_device().is_some() && volume.has_mount_option("ro");
@@ -277,22 +273,26 @@ fn mounted(
                 return Some(mounted);
             }
 
-            let seed = seed.filter(|_| mounted.volume.1["persistentVolumeClaim"].is_object());
-            Some(Mounted {
-                seed,
-                fields: json!({"subPath": mount.volume.subpath}),
-                ..mounted
-            })
+            if mounted.volume.1["persistentVolumeClaim"].is_object() {
+                mounted.seed = seed;
+            }
+            if let Some(inner) = &mount.volume.subpath {
+                mounted.fields = match mounted.fields["subPath"].as_str() {
+                    Some(outer) => json!({"subPath": format!("{outer}/{inner}")}),
+                    None => json!({"subPath": inner}),
+                };
+            }
+            Some(mounted)
         }
         (MountKind::Bind, Some(source)) => match storage.paths.get(Path::new(source)) {
-            Some((name, source)) if mount.relative_source.is_some() => {
+            Some((name, source)) if client_path(cx.project, mount).is_some() => {
                 if mount.bind.propagation.is_some() || mount.bind.recursive.is_some() {
                     cx.warn(
                         &key.at("bind"),
                         "propagation and recursive are ignored for a relative path",
                     );
                 }
-                Some(from_source(service, mount, name, source))
+                Some(from_source(name, source))
             }
             _ => Some(host_path(cx, mount, source, key)),
         },
@@ -319,16 +319,15 @@ fn mounted(
     }
 }
 
-/// `name` is that of the named volume, or the relative path.
-fn from_source(service: &Service, mount: &Mount, name: &str, source: &Source) -> Mounted {
+/// Returns the mount of a source. `name` is the name of the volume, or the path in the project.
+fn from_source(name: &str, source: &Source) -> Mounted {
     let files = path_name("files", name);
-    let filled = |image: Option<&String>, mounted: Mounted| Mounted {
-        seed: image.map(|_| Seed {
-            volume: Some(files.clone()),
-            path: None,
-        }),
-        seed_image: image.cloned(),
-        ..mounted
+    let nested = |is_file: bool| {
+        if is_file {
+            json!({"subPath": format!("{FILES}/{PACKED_FILE}")})
+        } else {
+            json!({"subPath": FILES})
+        }
     };
     let of = |volume: (String, Value)| Mounted {
         volume,
@@ -341,12 +340,27 @@ fn from_source(service: &Service, mount: &Mount, name: &str, source: &Source) ->
     };
     match source {
         Source::Volume(claim) => of(claim_volume(claim)),
-        Source::Data { claim, image } => filled(image.as_ref(), of(claim_volume(claim))),
-        Source::Directory(image) if mount.read_only => of((files.clone(), image_volume(image))),
-        Source::Directory(image) => filled(
-            Some(image),
-            private(service, &mount.target, json!({"emptyDir": {}})),
-        ),
+        Source::Data {
+            claim,
+            version,
+            layout,
+            is_file,
+        } => Mounted {
+            fields: match layout {
+                Layout::Nested => nested(*is_file),
+                Layout::Flat => json!({"subPath": is_file.then_some(PACKED_FILE)}),
+            },
+            read_only: *is_file,
+            files: version.clone(),
+            ..of(claim_volume(claim))
+        },
+        Source::Packed { secret, is_file } => Mounted {
+            fields: nested(*is_file),
+            read_only: true,
+            files: Some(PACKED.to_owned()),
+            ..of((files.clone(), json!({"secret": {"secretName": secret}})))
+        },
+        Source::Directory(image) => of((files.clone(), image_volume(image))),
         Source::File(image) => file(image_volume(image), PACKED_FILE),
         // The file's own mode is unknown, and it may be a script.
         Source::SecretFile(secret) => file(

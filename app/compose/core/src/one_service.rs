@@ -9,6 +9,7 @@ use compose_model::Project;
 use crate::inputs::{Inputs, Options};
 use crate::names::service_label;
 use crate::outputs::{Refused, Requirements};
+use crate::selection::Selected;
 use crate::translate::{requirements, translate};
 
 /// Like [`requirements`], with only the builds and images that the pod of one service needs.
@@ -40,6 +41,7 @@ pub fn service_requirements(
 
     // A build comes after those that it uses.
     let mut required = requirements(project, options)?;
+    Selected::new(project, &[service.to_owned()], false).restrict_mounts(project, &mut required);
     let mut builds = Vec::new();
     while let Some(build) = required.builds.pop() {
         if build.tags.iter().any(|tag| needed.contains(tag)) {

@@ -8,7 +8,6 @@ use api_typed::app::AppSpec;
 use compose_model::Diagnostic;
 use serde_json::Value;
 
-use crate::inputs::Cluster;
 use crate::secret::HashedSecret;
 
 /// Name of the only entry in the image of a single mounted file.
@@ -94,15 +93,23 @@ pub enum PullPolicy {
     Always,
 }
 
-/// Source of relative mounts.
+/// File or directory on the client that services mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountSource {
     /// Absolute path on the client.
     pub path: PathBuf,
     /// Repository for its image, in the namespace of the App.
     pub repository: String,
-    /// Claim whose content is kept whatever the path has.
-    pub(crate) kept_in: Option<String>,
+    /// Path in the project, such as `./data`.
+    pub name: String,
+    /// Name of its claim, if it needs a claim.
+    pub claim: String,
+    /// Whether a service mounts it without `:ro`.
+    pub is_written: bool,
+    /// Services that name it in `volumes`.
+    pub(crate) services: BTreeSet<String>,
+    /// Whether the project writes it only as an absolute path.
+    pub(crate) is_absolute: bool,
 }
 
 /// Objects of a project.
@@ -122,17 +129,6 @@ pub struct Translation {
 pub struct Refused {
     /// The reasons, ordered by file and line.
     pub refusals: Vec<Diagnostic>,
-}
-
-// === impl MountSource ===
-
-impl MountSource {
-    /// Returns whether the path must be packed, if it exists.
-    pub fn needs_image(&self, cluster: &Cluster) -> bool {
-        self.kept_in
-            .as_ref()
-            .is_none_or(|claim| cluster.bound_claim(claim).is_none())
-    }
 }
 
 // === impl Translation ===

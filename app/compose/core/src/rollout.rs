@@ -121,7 +121,7 @@ fn is_same(deployed: &Value, plain: &Value) -> bool {
 pub(crate) fn policy(
     cx: &mut Context<'_>,
     workloads: &Workloads<'_, '_>,
-    extension: &ProjectExtension<'_>,
+    extension: &ProjectExtension,
 ) -> RolloutPolicy {
     let mut policy = RolloutPolicy::default();
     let mut monitor = None;

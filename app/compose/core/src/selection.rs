@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::app::{self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, skip_after_rollback};
 use compose_model::{Project, Service};
+use directory_core::FILES_PREFIX;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
@@ -29,6 +30,30 @@ fn service_of(entry: &Value) -> Option<&str> {
 /// Returns whether the JSON text of some entries refers to a claim.
 fn mounts(entries: &str, claim: &ObjectId) -> bool {
     entries.contains(&format!("\"claimName\":\"{}\"", claim.name))
+}
+
+/// Gives all entries the versions of project directories that `translated` has. A claim has one
+/// version at a time, so the next pod of another service would otherwise undo an edit.
+fn share_file_versions(entries: &mut [Value], translated: &AppSpec) {
+    let mut versions = BTreeMap::new();
+    for template in translated.objects.iter().filter_map(app::pod_template) {
+        let annotations = template["metadata"]["annotations"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        versions.extend(annotations.filter(|(key, _)| key.starts_with(FILES_PREFIX)));
+    }
+
+    for template in entries.iter_mut().filter_map(app::pod_template_mut) {
+        let annotations = template
+            .pointer_mut("/metadata/annotations")
+            .and_then(Value::as_object_mut);
+        for (key, value) in annotations.into_iter().flatten() {
+            if let Some(&version) = versions.get(key) {
+                *value = version.clone();
+            }
+        }
+    }
 }
 
 // === impl Selected ===
@@ -81,8 +106,22 @@ impl Selected {
         self.is_all() || service_of(entry).is_some_and(|service| self.0.contains(service))
     }
 
-    /// Removes the builds and images that only other services need.
+    /// Removes the project paths that only other services mount.
+    pub(crate) fn restrict_mounts(&self, project: &Project, required: &mut Requirements) {
+        let mut services = project.services.values();
+        if services.any(|service| self.has_service(service) && !service.volumes_from.is_empty()) {
+            return;
+        }
+        let is_selected = |name: &String| self.has_label(&service_label(name));
+        required
+            .mounts
+            .retain(|mount| mount.services.iter().any(is_selected));
+    }
+
+    /// Removes the builds, images and project paths that only other services need.
     pub fn restrict(&self, project: &Project, required: &mut Requirements) {
+        self.restrict_mounts(project, required);
+
         let image_of = |service: &Service| {
             Some(
                 service
@@ -228,6 +267,7 @@ impl Selected {
             .map(|(id, entry)| ((id.kind, id.name), entry))
             .collect();
         let mut objects: Vec<Value> = by_id.into_values().cloned().collect();
+        share_file_versions(&mut objects, &translated);
         let all = json!(objects).to_string();
         objects.retain(|entry| {
             let id = ObjectId::of(entry);

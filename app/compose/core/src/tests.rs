@@ -73,6 +73,14 @@ fn add_input(line: &str, options: &mut Options, inputs: &mut Inputs) -> bool {
             let local = match value.split(' ').next() {
                 Some("file") => LocalPath::File(image),
                 Some("directory") => LocalPath::Directory(image),
+                Some("claim") => LocalPath::Claim {
+                    version: "v2".to_owned(),
+                    is_file: false,
+                },
+                Some("secret") => LocalPath::Secret {
+                    data: Default::default(),
+                    is_file: true,
+                },
                 _ => LocalPath::Missing,
             };
             inputs.paths.insert(path, local);

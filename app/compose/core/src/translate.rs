@@ -17,8 +17,8 @@ use crate::inputs::{Inputs, Options};
 use crate::outputs::{Refused, Requirements, Translation};
 use crate::placement::Templates;
 use crate::{
-    extension, images, keys, member, networks, placement, pod, replicas, rollout, services,
-    storage, workload,
+    extension, images, keys, member, networks, placement, pod, project_paths, replicas, rollout,
+    services, storage, workload,
 };
 
 /// Annotations that other clusters ignore, and what they stand for.
@@ -102,7 +102,10 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     let follow = images::followed_tags(cx);
     let members = member::members(cx, images);
     let workloads = workload::plan(cx, &members);
-    let storage = storage::plan(cx, &extension);
+    let storage = storage::Storage {
+        volumes: storage::plan(cx),
+        paths: project_paths::plan(cx),
+    };
     let mut templates = Templates::new();
     for (name, workload) in &workloads {
         let mut template = pod::template(cx, &storage, &members, workload);

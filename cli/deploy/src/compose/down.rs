@@ -14,7 +14,8 @@ use client::core::writes::{Precondition, Propagation};
 use client::params::{DeleteOptions, ListParams};
 use client::unless_missing;
 use command_plan::{Action, Impact, Object, Plan, Step};
-use compose_core::{FILLED_FROM, volume_claims};
+use compose_core::seeded_claims::is_directory_claim;
+use compose_core::volume_claims;
 use compose_model::Project;
 use image_commands::command_error;
 use k8s_openapi::Resource as _;
@@ -332,7 +333,7 @@ impl DownArgs {
         claim: &PersistentVolumeClaim,
         declared: Option<&BTreeSet<String>>,
     ) -> Option<&'static str> {
-        if claim.annotation(FILLED_FROM).is_some() {
+        if is_directory_claim(claim) {
             Some("it has the data of a mounted directory; `orlop delete pvc` deletes it")
         } else if claim.label(ANONYMOUS_LABEL).is_some() {
             (!self.volumes).then_some(
@@ -379,7 +380,7 @@ mod tests {
             },
         );
         let mut directory = entry("data");
-        directory["metadata"]["annotations"][FILLED_FROM] = json!("nothing");
+        directory["metadata"]["annotations"][directory_core::DIRECTORY] = json!("./data");
         let claims: [PersistentVolumeClaim; 3] =
             [entry("db"), directory, entry("old")].map(|it| serde_json::from_value(it).unwrap());
         let deleted = |line: &str, app: Option<&App>, file: Option<&str>| {

@@ -17,7 +17,7 @@ const SETTINGS: [&str; 4] = [
 ];
 
 /// Git working tree that contains a project.
-pub(super) struct WorkTree {
+pub struct WorkTree {
     /// Directory that has `.git`.
     root: PathBuf,
     /// Path of the project below the root, or `.`.

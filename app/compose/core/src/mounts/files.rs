@@ -125,8 +125,11 @@ fn external(
     };
     let keys = existing.get(&name);
     let entry = keys.and_then(|keys| {
-        keys.get(wanted)
-            .or(keys.first().filter(|_| keys.len() == 1))
+        if keys.len() == 1 {
+            keys.first()
+        } else {
+            keys.get(wanted)
+        }
     });
     if entry.is_none() {
         let message = format!(

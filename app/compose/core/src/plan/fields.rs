@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::json::fields::{items, text};
 use api_typed::app::{DATA_FROM, pod_template};
+use directory_core::FILES_PREFIX;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
@@ -72,6 +73,7 @@ fn add_changed_fields(name: &str, old: &Value, new: &Value, fields: &mut BTreeSe
 
     match (old, new) {
         _ if old == new => {}
+        _ if name.starts_with(FILES_PREFIX) => drop(fields.insert("files".to_owned())),
         (Value::Object(before), Value::Object(after)) if !is_whole => {
             for key in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
                 add_changed_fields(key, &old[key], &new[key], fields);

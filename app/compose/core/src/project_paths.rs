@@ -1,0 +1,303 @@
+//! Translates the mounts of files and directories on the computer that deploys: the *project
+//! paths* (docs/adr/091-project-directories.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path};
+
+use api_typed::app::{Location, written_locations};
+use api_typed::object::Object as _;
+use compose_model::{Mount, MountKind, Project};
+use directory_core::{ANY_VERSION, DIRECTORY, NO_VERSION};
+use serde_json::json;
+
+use crate::context::{Context, Key};
+use crate::extension::VolumeExtension;
+use crate::images;
+use crate::inputs::{Cluster, LocalPath};
+use crate::names::path_name;
+use crate::outputs::MountSource;
+use crate::seeded_claims;
+use crate::storage::{CLAIM, CONTENT, Source, claim_object, is_engine_socket};
+
+/// All mounts of one project path.
+struct Uses<'a> {
+    path: &'a Path,
+    /// The path in the project, such as `./data`. It does not depend on where the project is.
+    name: String,
+    mounts: Vec<(&'a Mount, Key<'a>)>,
+    services: BTreeSet<String>,
+    /// Whether all mounts are written as absolute paths.
+    is_absolute: bool,
+}
+
+/// Returns the name and the source of each project path, and adds the claims of directories.
+pub(crate) fn plan<'a>(cx: &mut Context<'a>) -> BTreeMap<&'a Path, (String, Source)> {
+    let all = collect_uses(cx.project);
+    let mut sources = BTreeMap::new();
+    for uses in all.values() {
+        let mount = uses.requirement();
+        if mount.stays_on_node(&cx.inputs.cluster) {
+            let message = format!(
+                "stays a path of the node, because the service has written there; to copy the \
+                 project's directory into a claim instead, write {}",
+                uses.name
+            );
+            cx.warn(&uses.key(), message);
+            continue;
+        }
+        sources.insert(uses.path, (uses.name.clone(), source(cx, uses, &mount)));
+        cx.requirements.mounts.push(mount);
+    }
+
+    // Each claim is a file system of its own.
+    let is_claim = |path: &Path| matches!(sources.get(path), Some((_, Source::Data { .. })));
+    for inner in all.values() {
+        let is_missing = cx.inputs.paths.get(inner.path) == Some(&LocalPath::Missing);
+        let outer = inner.path.ancestors().skip(1).find(|path| is_claim(path));
+        if let Some(outer) = outer.and_then(|path| all.get(path))
+            && (is_claim(inner.path) || is_missing)
+        {
+            let message = format!(
+                "does not share its files with {}; use one named volume with subpath",
+                outer.name
+            );
+            cx.warn(&inner.key(), message);
+        }
+    }
+    sources
+}
+
+/// Returns the project path of a mount, and how it was written. A path belongs to the project if it
+/// is relative, or lies in the project's directory. A named volume can bind such a path.
+pub(crate) fn client_path<'a>(
+    project: &'a Project,
+    mount: &'a Mount,
+) -> Option<(&'a Path, &'a Path)> {
+    let source = mount.source.as_deref()?;
+    let absolute = match mount.kind {
+        MountKind::Bind => match &mount.relative_source {
+            Some(written) => return Some((Path::new(source), written)),
+            None => Path::new(source),
+        },
+        MountKind::Volume => {
+            let volume = project.volumes.get(source)?;
+            let device = Path::new(volume.bound_device()?);
+            if !volume.relative_device.as_os_str().is_empty() {
+                return Some((&volume.relative_device, device));
+            }
+            device
+        }
+        _ => return None,
+    };
+
+    // A project in the root directory would contain every path of the nodes.
+    let is_inside =
+        project.directory.parent().is_some() && absolute.starts_with(&project.directory);
+    is_inside.then_some((absolute, absolute))
+}
+
+fn collect_uses(project: &Project) -> BTreeMap<&Path, Uses<'_>> {
+    let mut all = BTreeMap::new();
+    for service in project.services.values() {
+        for (index, mount) in service.volumes.iter().enumerate() {
+            if is_engine_socket(mount) {
+                continue;
+            }
+            let Some((path, written)) = client_path(project, mount) else {
+                continue;
+            };
+            let uses = all.entry(path).or_insert_with(|| Uses {
+                path,
+                name: name_in_project(&project.directory, path, written),
+                mounts: Vec::new(),
+                services: BTreeSet::new(),
+                is_absolute: true,
+            });
+            uses.mounts
+                .push((mount, Key::of(service).at("volumes").at(index)));
+            uses.services.insert(service.name.clone());
+            uses.is_absolute &= written.has_root();
+        }
+    }
+    all
+}
+
+/// Returns a path relative to the project's directory or to the home directory, with slashes on
+/// every operating system.
+fn name_in_project(directory: &Path, path: &Path, written: &Path) -> String {
+    let text = |part: Component<'_>| part.as_os_str().to_string_lossy().into_owned();
+    if written.starts_with("~") {
+        return Vec::from_iter(written.components().map(text)).join("/");
+    }
+
+    let pairs = directory.components().zip(path.components());
+    let common = pairs.take_while(|(left, right)| left == right).count();
+    let mut parts = vec!["..".to_owned(); directory.components().count() - common];
+    if parts.is_empty() {
+        parts.push(".".to_owned());
+    }
+    parts.extend(path.components().skip(common).map(text));
+    parts.join("/")
+}
+
+fn source<'a>(cx: &mut Context<'a>, uses: &Uses<'a>, mount: &MountSource) -> Source {
+    let name = &uses.name;
+    let key = uses.key();
+    let inputs = cx.inputs;
+    let local = inputs.paths.get(uses.path);
+    if local.is_some_and(LocalPath::is_file) {
+        for key in uses.writers() {
+            let message = format!(
+                "the file {name} is mounted read-only; add :ro, or mount a directory to write to it"
+            );
+            cx.warn(key, message);
+        }
+    }
+
+    match local {
+        Some(LocalPath::File(Some(image))) => Source::File(image.clone()),
+        Some(LocalPath::File(None)) => match inputs.files.get(uses.path) {
+            Some(Ok(content)) => {
+                let data = BTreeMap::from([(CONTENT.to_owned(), content.clone())]);
+                Source::SecretFile(cx.add_secret(&key, &path_name("file", name), data))
+            }
+            _ => Source::File(unpacked_image(cx, &key, mount)),
+        },
+        Some(LocalPath::Secret { data, is_file }) => Source::Packed {
+            secret: cx.add_secret(&key, &mount.repository, data.clone()),
+            is_file: *is_file,
+        },
+        Some(LocalPath::Claim { version, is_file }) => {
+            claim(cx, &key, mount, Some(version), *is_file)
+        }
+        Some(LocalPath::Missing) => {
+            check_missing(cx, uses, mount.is_written);
+            if mount.is_written {
+                claim(cx, &key, mount, None, false)
+            } else {
+                Source::Other(json!({"emptyDir": {}}))
+            }
+        }
+        Some(LocalPath::Directory(_)) | None if mount.is_written => {
+            if cx.options.plain && local.is_some() {
+                let message = format!(
+                    "{name} is not included; copy it with: orlop volume import {} {name}",
+                    mount.claim
+                );
+                cx.warn(&key, message);
+            }
+            claim(cx, &key, mount, None, false)
+        }
+        Some(LocalPath::Directory(Some(image))) => Source::Directory(image.clone()),
+        Some(LocalPath::Directory(None)) | None => {
+            Source::Directory(unpacked_image(cx, &key, mount))
+        }
+    }
+}
+
+/// Returns the reference of an image that the client has not made.
+fn unpacked_image(cx: &mut Context<'_>, key: &Key<'_>, mount: &MountSource) -> String {
+    let image = images::in_cluster(cx, &mount.repository);
+    if cx.options.plain {
+        let name = &mount.name;
+        cx.warn(
+            key,
+            format!("{name} is not included; push an image {image} that has only its files"),
+        );
+    }
+    image
+}
+
+fn check_missing(cx: &mut Context<'_>, uses: &Uses<'_>, is_written: bool) {
+    let name = &uses.name;
+    for (mount, key) in &uses.mounts {
+        let extension = Path::new(&mount.target).extension();
+        let looks_like_file = extension.is_some_and(|extension| extension != "d");
+        if mount.bind.create_host_path == Some(false) {
+            cx.refuse(
+                key,
+                format!("{name} does not exist; create it, or correct the path"),
+            );
+        } else if looks_like_file || !is_written {
+            cx.warn(
+                key,
+                format!("{name} does not exist, so an empty directory is mounted"),
+            );
+        }
+    }
+}
+
+/// Adds the claim of a project path. Without a `version`, its files stay as they are.
+fn claim<'a>(
+    cx: &mut Context<'a>,
+    key: &Key<'a>,
+    mount: &MountSource,
+    version: Option<&str>,
+    is_file: bool,
+) -> Source {
+    let cluster = &cx.inputs.cluster;
+    let existing = cluster.bound_claim(&mount.claim);
+    let version = match version.or(cluster.files_version(&mount.claim)) {
+        Some(version) => version,
+        None if existing.is_none() && cluster.claims.is_some() => NO_VERSION,
+        None => ANY_VERSION,
+    };
+
+    let mut object = claim_object(&VolumeExtension::default());
+    let annotations = &mut object["metadata"]["annotations"];
+    let seed = cluster
+        .claim(&mount.claim)
+        .and_then(|claim| claim.annotation(seeded_claims::SEED_IMAGE));
+    match seed {
+        Some(image) => annotations[seeded_claims::SEED_IMAGE] = json!(image),
+        None => annotations[DIRECTORY] = json!(mount.name),
+    }
+    cx.add(key, CLAIM, &mount.claim, object);
+
+    // The annotation would replace the pods of a seeded claim, and change nothing.
+    let needs_annotation = !cx.options.plain && (seed.is_none() || version != ANY_VERSION);
+    Source::Data {
+        claim: mount.claim.clone(),
+        version: needs_annotation.then(|| version.to_owned()),
+        layout: seeded_claims::claim_layout(cluster.claim(&mount.claim)),
+        is_file,
+    }
+}
+
+// === impl MountSource ===
+
+impl MountSource {
+    /// Returns whether the App already writes to this absolute path on a node. The data is there, so
+    /// the mount stays there.
+    pub fn stays_on_node(&self, cluster: &Cluster) -> bool {
+        let mut written = cluster.previous_objects().flat_map(written_locations);
+        self.is_absolute && written.any(|location| matches!(location, Location::Host(path) if self.path == Path::new(&path)))
+    }
+}
+
+// === impl Uses ===
+
+impl<'a> Uses<'a> {
+    fn writers(&self) -> impl Iterator<Item = &Key<'a>> {
+        let writable = self.mounts.iter().filter(|(mount, _)| !mount.read_only);
+        writable.map(|(_, key)| key)
+    }
+
+    /// Returns the key at which messages about the path are reported.
+    fn key(&self) -> Key<'a> {
+        let first = self.mounts.first().map(|(_, key)| key);
+        self.writers().next().or(first).cloned().unwrap_or_default()
+    }
+
+    fn requirement(&self) -> MountSource {
+        MountSource {
+            path: self.path.to_owned(),
+            name: self.name.clone(),
+            repository: path_name("files", &self.name),
+            claim: path_name("data", &self.name),
+            is_written: self.writers().next().is_some(),
+            services: self.services.clone(),
+            is_absolute: self.is_absolute,
+        }
+    }
+}
