@@ -183,6 +183,8 @@ impl Comparison<'_> {
             let workload = self.new.iter().find(|workload| workload.id == id);
             let is_deleted = id.is_claim() && self.is_missing(&id.name);
             let earlier = if is_deleted { None } else { running.entry(&id) };
+            let is_directory =
+                entry["metadata"]["annotations"][directory_core::DIRECTORY].is_string();
 
             let step = match (workload, earlier) {
                 (Some(job), _) if id.is_job() => self.job_step(job, earlier),
@@ -191,11 +193,13 @@ impl Comparison<'_> {
                     object,
                     format!("use {id}, with the data that it has"),
                 )),
-                (_, None) if id.is_claim() && self.is_missing(&id.name) => Some(Step::new(
-                    Action::Create,
-                    object,
-                    format!("create {id}, which starts empty"),
-                )),
+                (_, None) if id.is_claim() && self.is_missing(&id.name) && !is_directory => {
+                    Some(Step::new(
+                        Action::Create,
+                        object,
+                        format!("create {id}, which starts empty"),
+                    ))
+                }
                 (_, None) => Some(Step::new(Action::Create, object, format!("create {id}"))),
                 (_, Some(earlier)) if earlier == entry => None,
                 (Some(workload), Some(earlier))
