@@ -174,7 +174,7 @@ fn complete(store: &Store, id: &str, is_unused: bool) -> io::Result<()> {
 
     store.sync()?;
     let parent = directory.join(PARENT);
-    fs::rename(parent.with_extension("pending"), parent)?;
+    fs::rename(parent.with_extension("pending"), &parent)?;
     files::open(&directory)?.sync_all()?;
     if applies_now {
         switch_with_limit(store, id, u64::MAX)?;

@@ -49,13 +49,14 @@ pub(crate) struct Position {
 pub(crate) fn write_link(path: &Path, value: &str) -> io::Result<()> {
     let temporary = path.with_extension("next");
     if_exists(fs::remove_file(&temporary))?;
-    symlink(value, &temporary)?;
+    // The prefix makes the link dangle, so that no web server can reach a version through it.
+    symlink(format!("={value}"), &temporary)?;
     fs::rename(temporary, path)
 }
 
 fn read_link(path: &Path) -> io::Result<Option<String>> {
     let target = if_exists(path.read_link())?;
-    Ok(target.map(|target| target.to_string_lossy().into_owned()))
+    Ok(target.map(|target| target.to_string_lossy().trim_start_matches('=').to_owned()))
 }
 
 /// Returns the slots for the file before and after a change, in the directory of its version.
@@ -148,16 +149,22 @@ impl Store {
     /// Creates a directory of the store, unless it exists.
     pub(crate) fn create_directory(&self, path: &Path) -> io::Result<()> {
         // Under the Pod Security level `restricted`, uploads run as the user of the service, which
-        // can change. Only the flat layout needs modes to keep the service out.
+        // can change. Only the flat layout needs modes to keep other users out.
         let mode = match self.layout {
             Layout::Nested => 0o777,
             Layout::Flat => 0o700,
         };
         match fs::create_dir(path) {
-            Ok(()) => fs::set_permissions(path, Permissions::from_mode(mode)),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            Err(error) => Err(error),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            result => result?,
         }
+
+        // A service that walks its whole directory must not fail here.
+        if rustix::process::geteuid().is_root() {
+            let root = self.root.metadata()?;
+            lchown(path, Some(root.uid()), Some(root.gid()))?;
+        }
+        fs::set_permissions(path, Permissions::from_mode(mode))
     }
 
     /// Returns the parent of a version, or `None` if the version is missing or incomplete.

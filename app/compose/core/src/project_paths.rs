@@ -254,11 +254,9 @@ fn claim<'a>(
     }
     cx.add(key, CLAIM, &mount.claim, object);
 
-    // The annotation would replace the pods of a seeded claim, and change nothing.
-    let needs_annotation = !cx.options.plain && (seed.is_none() || version != ANY_VERSION);
     Source::Data {
         claim: mount.claim.clone(),
-        version: needs_annotation.then(|| version.to_owned()),
+        version: (!cx.options.plain).then(|| version.to_owned()),
         layout: seeded_claims::claim_layout(cluster.claim(&mount.claim)),
         is_file,
     }

@@ -31,18 +31,27 @@ pub fn seed_digest(claim: &PersistentVolumeClaim) -> Option<&str> {
     Some(claim.annotation(SEED_IMAGE)?.rsplit_once('@')?.1)
 }
 
-/// Returns a record of the live files that no service has written since they left the image.
-pub fn seed_record(live: &Tree) -> Record {
+/// Returns what is known about the image of a claim. It had the live files that no service has
+/// written since, and the local files that are older than the claim. Other differences conflict.
+pub fn seed_record(claim: &PersistentVolumeClaim, local: &Tree, live: &Tree) -> Record {
+    let created = claim.creation_timestamp().as_second();
     let mut record = Record::default();
-    for (path, entry) in live {
-        if entry.mtime % NANOSECONDS == 0 && SEED_TIMES.contains(&(entry.mtime / NANOSECONDS)) {
-            let deployed = Deployed {
-                entry: entry.clone(),
-                checkout: String::new(),
-                git: GitStatus::Untracked,
-            };
-            record.files.insert(path.clone(), deployed);
-        }
+    for (path, found) in live {
+        let entry = if SEED_TIMES.contains(&(found.mtime / NANOSECONDS)) {
+            found
+        } else if let Some(own) = local.get(path)
+            && own.mtime / NANOSECONDS <= created
+        {
+            own
+        } else {
+            continue;
+        };
+        let deployed = Deployed {
+            entry: entry.clone(),
+            checkout: String::new(),
+            git: GitStatus::Untracked,
+        };
+        record.files.insert(path.clone(), deployed);
     }
     record
 }

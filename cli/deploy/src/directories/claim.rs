@@ -108,7 +108,7 @@ impl Comparison<'_, '_> {
         let choices = self.choices();
         if choices.local.is_empty()
             && choices.cluster.is_empty()
-            && self.is_unchanged(claim, &mut copy).await?
+            && self.is_unchanged(claim, &mut copy)
         {
             return Ok(copy);
         }
@@ -142,41 +142,36 @@ impl Comparison<'_, '_> {
                     .filter_map(|path| messages::path_in(self.mount, path)),
             )
         };
-        let mut choices = Choices {
+        Choices {
             local: own(&flags.use_local),
             cluster: own(&flags.use_cluster),
-        };
-        if self.is_filled {
-            choices.cluster.push(String::new());
         }
-        choices
+    }
+
+    /// Returns whether a claim was filled from an image of exactly these files.
+    async fn is_seed_of(&self, claim: &PersistentVolumeClaim) -> Result<bool> {
+        let Some(seed) = seed_digest(claim) else {
+            return Ok(false);
+        };
+        let path = self.mount.path.clone();
+        // A directory that cannot be packed has changed since it was packed.
+        let packed = spawn_blocking(move || PackedImage::new(&path, "")).await?;
+        Ok(packed.is_ok_and(|image| image.digest().as_str() == seed))
     }
 
     /// Returns whether the files are known to be deployed, without a look at the claim's files.
-    async fn is_unchanged(
-        &self,
-        claim: &PersistentVolumeClaim,
-        copy: &mut ClaimCopy,
-    ) -> Result<bool> {
+    fn is_unchanged(&self, claim: &PersistentVolumeClaim, copy: &mut ClaimCopy) -> bool {
         let Some(id) = &copy.id else {
-            // A seeded claim has no record, but names the image of the directory.
-            let Some(seed) = seed_digest(claim) else {
-                return Ok(false);
-            };
-            let path = self.mount.path.clone();
-            // A directory that cannot be packed has changed since it was packed.
-            let packed = spawn_blocking(move || PackedImage::new(&path, "")).await?;
-            return Ok(packed.is_ok_and(|image| image.digest().as_str() == seed));
+            return false;
         };
-
         let last = self.deployment.record.directories.get(&self.mount.claim);
         for summary in [copy.summary.clone(), copy.summary_of_checkout()] {
             if last == Some(&fingerprint(self.deployment, claim, id, &summary)) {
                 copy.summary = summary;
-                return Ok(true);
+                return true;
             }
         }
-        Ok(false)
+        false
     }
 
     async fn merge(&self, mut copy: ClaimCopy, volume: Option<&Volume>) -> Result<ClaimCopy> {
@@ -208,7 +203,17 @@ impl Comparison<'_, '_> {
         }
 
         let checkout = &copy.files.checkout;
-        let choices = &self.choices();
+        let seeded = claim.filter(|claim| current.id == NO_VERSION && seed_digest(claim).is_some());
+        let is_filled = match seeded {
+            Some(claim) if !self.is_filled => self.is_seed_of(claim).await?,
+            _ => self.is_filled,
+        };
+        let mut choices = self.choices();
+        if is_filled {
+            choices.cluster.push(String::new());
+        }
+
+        let choices = &choices;
         let paths = Merge {
             record: &current.record,
             checkout,
@@ -216,11 +221,15 @@ impl Comparison<'_, '_> {
         }
         .paths();
         let live = match volume {
-            Some(volume) if !paths.is_empty() && !self.is_filled => volume.observe(&paths).await?,
+            Some(volume) if !paths.is_empty() && (!is_filled || !choices.local.is_empty()) => {
+                volume.observe(&paths).await?
+            }
             _ => Tree::new(),
         };
-        if current.id == NO_VERSION && claim.and_then(seed_digest).is_some() {
-            current.record = seed_record(&live);
+        if let Some(claim) = seeded
+            && !is_filled
+        {
+            current.record = seed_record(claim, &checkout.files, &live);
         }
         let merged = Merge {
             record: &current.record,
