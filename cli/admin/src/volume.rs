@@ -1,4 +1,4 @@
-//! `orlop volume`: moves local volumes between nodes, and recovers their replaced files.
+//! `orlop volume`: imports and exports files, moves local volumes, and recovers replaced data.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,12 @@ use explain_types::review::Question;
 use jiff::Timestamp;
 use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
+use volume_files::command::{export, import};
 
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of};
 
-/// Move local volumes between nodes, and recover replaced data
+/// Import and export files, move local volumes between nodes, and recover replaced data
 #[derive(Args, Debug)]
 pub struct VolumeArgs {
     #[command(subcommand)]
@@ -25,6 +26,8 @@ pub struct VolumeArgs {
 
 #[derive(Subcommand, Debug)]
 enum VolumeCommand {
+    Import(import::ImportArgs),
+    Export(export::ExportArgs),
     /// Move the volumes of claims to another node. Their pods are deleted, and start again when the data is there
     Move(VolumeMoveArgs),
     /// Use the replicas of all volumes of a lost node. The writes since their last copy are lost
@@ -87,6 +90,8 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
         let cluster = cluster_of(&session);
         let namespace = session.namespace.clone();
         match &arguments.command {
+            VolumeCommand::Import(arguments) => import::run(arguments, &session).await,
+            VolumeCommand::Export(arguments) => export::run(arguments, &session).await,
             VolumeCommand::Move(arguments) => {
                 let lags = if arguments.adopt {
                     lags(&session.client).await

@@ -9,13 +9,17 @@
 
 pub mod archive;
 pub mod claims;
+pub mod command;
 mod frames;
+pub mod import;
+mod meter;
 mod operation;
 mod pod;
 #[cfg(target_os = "linux")]
 pub mod program;
 #[cfg(target_os = "linux")]
 mod staging;
+pub mod volume;
 
 pub use operation::{Contents, Operation};
 pub use pod::FilesPod;

@@ -1,0 +1,4 @@
+//! `orlop volume import` and `orlop volume export`.
+
+pub mod export;
+pub mod import;
