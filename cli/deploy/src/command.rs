@@ -7,7 +7,7 @@ use kubectl::RunningCommand;
 use kubectl::client_config::GlobalArgs;
 use kubectl::help::examples;
 
-use crate::flags::RolloutArgs;
+use crate::flags::{DockerFlags, RolloutArgs};
 use crate::project::ProjectArgs;
 use crate::release;
 use crate::source::Selection;
@@ -19,6 +19,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "orlop deploy --host shop.example.com",
     ),
     ("Show what would change", "orlop deploy --dry-run"),
+    (
+        "Move the project here from Docker on another host, with its data",
+        "orlop deploy --from-docker=ssh://root@old.example.com",
+    ),
     ("Deploy whenever a file is saved", "orlop deploy --watch"),
     (
         "Deploy a preview that is deleted after three days",
@@ -49,6 +53,8 @@ pub struct DeployArgs {
     #[command(flatten)]
     rollout: RolloutArgs,
     #[command(flatten)]
+    docker: DockerFlags,
+    #[command(flatten)]
     connection: GlobalArgs,
 }
 
@@ -59,15 +65,17 @@ pub fn run(arguments: &DeployArgs) -> RunningCommand<'_> {
         project,
         service,
         rollout,
+        docker,
         connection,
     } = arguments;
-    Box::pin(release::run(
-        Selection {
-            project,
-            directory: Some(directory),
-            service,
-        },
-        rollout,
-        connection,
-    ))
+    let selection = Selection {
+        project,
+        directory: Some(directory),
+        service,
+    };
+    let flags = RolloutArgs {
+        docker: docker.clone(),
+        ..rollout.clone()
+    };
+    Box::pin(async move { release::run(selection, &flags, connection).await })
 }

@@ -88,6 +88,22 @@ pub struct RolloutArgs {
     /// Flags that only `compose up` has.
     #[arg(skip)]
     pub up: ServiceFlags,
+    /// Flags that only `deploy` has.
+    #[arg(skip)]
+    pub docker: DockerFlags,
+}
+
+/// Flags of `deploy` for a project that runs under Docker.
+#[derive(Args, Clone, Debug, Default)]
+pub struct DockerFlags {
+    /// Stop the project's containers under Docker, and start with a copy of their volumes and
+    /// directories. The value is a Docker host, such as ssh://root@old. Default: as for `docker`
+    #[arg(long, value_name = "HOST", num_args = 0..=1, require_equals = true,
+        default_missing_value = "", conflicts_with_all = ["watch", "pull"])]
+    pub from_docker: Option<String>,
+    /// Name of the project under Docker, if it has another name there
+    #[arg(long, value_name = "NAME", requires = "from_docker")]
+    pub docker_project: Option<String>,
 }
 
 /// Flags of `compose up` for single services.

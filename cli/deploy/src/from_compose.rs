@@ -25,6 +25,7 @@ use crate::builds::Build;
 use crate::cluster::{self, State, Target, unless_forbidden};
 use crate::directories::Directories;
 use crate::draft::{Deployment, Draft, Images};
+use crate::from_docker::Move;
 use crate::project::{Disk, own_directory, print_warnings, read_limited};
 use crate::watch::{Root, Watcher};
 use crate::{access, review, variables};
@@ -57,20 +58,18 @@ pub async fn draft(
         .files
         .iter()
         .for_each(|path| deployment.watcher.track(Root::File(path.clone())));
-    let mut builds = Vec::new();
-    for wanted in &required.builds {
-        let failed = || format!("cannot build {}", wanted.services.join(", "));
-        builds.push(
-            build(deployment, project, wanted)
-                .await
-                .with_context(failed)?,
-        );
-    }
+    let builds = all_builds(deployment, project, &required).await?;
+    let mut docker = Move::begin(deployment, project, &mut required).await?;
     let (images, cluster) = tokio::try_join!(
         Images::find(deployment, builds, &required.images),
         read_cluster(deployment, &required)
     )?;
-    let filled = BTreeSet::new();
+    let filled = match &docker {
+        Some(docker) if deployment.state.app.is_none() => {
+            docker.filled_directories(&required.mounts)
+        }
+        _ => BTreeSet::new(),
+    };
     let directories =
         Directories::plan(deployment, project, &required.mounts, &cluster, &filled).await?;
     let mut inputs = Inputs {
@@ -84,6 +83,9 @@ pub async fn draft(
         hash_key: deployment.state.hash_key.clone(),
         cluster,
     };
+    if let Some(docker) = &docker {
+        docker.complete(&mut inputs);
+    }
     let mut translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
     let claim_steps = directories.claim_steps(&options.namespace);
     let mut pending = images.pending(&options.namespace);
@@ -107,19 +109,29 @@ pub async fn draft(
             .with_running(state, &selected, recreated.as_ref())?
             .with_variables(&options.name, state))
     };
-    let predicted = draft(&translation, &deployment.state, pending)?;
+    let mut predicted = draft(&translation, &deployment.state, pending)?;
     review::before_changes(deployment, &predicted).await?;
     confirm_access(deployment, &predicted, service).await?;
+    if let Some(docker) = &mut docker {
+        docker.plan(deployment, &mut predicted).await?;
+    }
     if flags.dry_run {
         print_warnings(&translation.warnings);
         return Ok(predicted);
     }
 
-    let stored = images.store(deployment).await?;
+    let mut stored = images.store(deployment).await?;
+    if let Some(docker) = &docker {
+        stored.extend(docker.store_images(deployment).await?);
+    }
     variables::store_generated(&deployment.target, &deployment.state).await?;
     if inputs.images != stored || inputs.hash_key != deployment.state.hash_key {
         (inputs.images, inputs.hash_key) = (stored, deployment.state.hash_key.clone());
         translation = compose_core::translate(project, &options, &inputs).map_err(refusal)?;
+    }
+    if let Some(docker) = &mut docker {
+        let complete = draft(&translation, &deployment.state, Vec::new())?;
+        docker.execute(deployment, &complete).await?;
     }
     directories.copy(deployment, &translation.spec).await?;
     if let Some(service) = service {
@@ -129,6 +141,23 @@ pub async fn draft(
     }
     print_warnings(&translation.warnings);
     draft(&translation, &deployment.state, claim_steps)
+}
+
+async fn all_builds(
+    deployment: &Deployment<'_>,
+    project: &Project,
+    required: &Requirements,
+) -> Result<Vec<Build>> {
+    let mut builds = Vec::new();
+    for wanted in &required.builds {
+        let failed = || format!("cannot build {}", wanted.services.join(", "));
+        builds.push(
+            build(deployment, project, wanted)
+                .await
+                .with_context(failed)?,
+        );
+    }
+    Ok(builds)
 }
 
 /// Gets the confirmation of [`access::confirm`] for a draft, or only for the pod of one service.

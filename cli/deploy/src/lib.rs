@@ -17,6 +17,7 @@ pub mod env;
 mod flags;
 mod follow;
 mod from_compose;
+mod from_docker;
 mod from_manifests;
 mod local_files;
 mod origin;

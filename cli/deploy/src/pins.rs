@@ -28,7 +28,7 @@ use crate::record::Record;
 /// Namespace whose images every application can use.
 const PUBLIC_NAMESPACE: &str = "kube-public";
 /// Time after which this host gives up on a registry.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
+pub const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How an image gets into the namespace.
 enum Missing {

@@ -225,6 +225,10 @@ impl Command<'_> {
         origin: Origin,
     ) -> Result<Draft> {
         let service = self.selection.service;
+        ensure!(
+            self.flags.docker.from_docker.is_none() || matches!(content, Content::Compose(_)),
+            "--from-docker needs a Compose file; copy single volumes with `orlop volume import`"
+        );
         match content {
             Content::Compose(options) => {
                 let project = from_compose::compose_project(deployment, &options).await?;

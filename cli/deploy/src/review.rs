@@ -1,7 +1,7 @@
 //! Shows the plan of a deployment, and lets the user confirm what is harmful or unusual in it.
 
 use anyhow::{Context as _, Result, anyhow};
-use command_plan::Plan;
+use command_plan::{Action, Plan};
 use compose_core::{Change, Current};
 use k8s_openapi::api::core::v1::Node;
 use kubectl::confirmation::confirm;
@@ -37,6 +37,17 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
     };
 
     let mut plan = compose_core::plan(&target.namespace, &target.name, app, &current, &change)?;
+    // A claim that gets files before the rollout does not start empty.
+    for step in &mut plan.steps {
+        if step.action == Action::Create
+            && draft
+                .pending
+                .iter()
+                .any(|pending| pending.object == step.object)
+        {
+            step.message = format!("create {}", step.object);
+        }
+    }
     plan.steps.splice(..0, draft.pending.iter().cloned());
     if let Some(review) = &deployment.review {
         plan.cluster = Some(review.cluster.clone());

@@ -141,6 +141,17 @@ async fn resolve_failure(
     }
 }
 
+/// Lets the server check a change in a namespace that exists.
+///
+/// # Errors
+/// If the server would refuse the change.
+pub async fn check(deployment: &Deployment<'_>, change: &Change) -> Result<()> {
+    match send(deployment, change, true).await {
+        Ok(_) => Ok(()),
+        Err(error) => resolve_failure(deployment, change, error).await.map(drop),
+    }
+}
+
 /// Lets the server check a change. If the App's namespace does not exist, it does so in the namespace `substitute`.
 pub async fn dry_run(deployment: &Deployment<'_>, change: &Change, substitute: &str) -> Result<()> {
     let Deployment { target, state, .. } = deployment;
@@ -148,10 +159,7 @@ pub async fn dry_run(deployment: &Deployment<'_>, change: &Change, substitute: &
         return Ok(());
     };
     if state.has_namespace {
-        let Err(error) = send(deployment, change, true).await else {
-            return Ok(());
-        };
-        return resolve_failure(deployment, change, error).await.map(drop);
+        return check(deployment, change).await;
     }
     let substitute = if substitute == target.namespace {
         "default"

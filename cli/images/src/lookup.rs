@@ -1,6 +1,8 @@
 //! Finds the digest and the configuration of an image, for commands that pin images.
 
-use anyhow::Result;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
 use client::Client;
 use futures::future::LocalBoxFuture;
 use image_repository::{Document, RemoteArgs, Repository};
@@ -8,6 +10,7 @@ use oci::{Digest, ImageName};
 use registry_core::Image;
 use serde_json::Value;
 
+use crate::archive::{read, spool};
 use crate::image::objects::Health;
 pub use crate::names::adopted as name_in_namespace;
 use crate::progress::Progress;
@@ -77,6 +80,35 @@ pub fn copy_in_cluster<'a>(
             &target,
             to.tag_or_default(),
             &Progress::new(true),
+        )
+        .await
+    })
+}
+
+/// Stores the image of an archive under a name of the cluster, and returns its digest.
+///
+/// # Errors
+/// If the archive cannot be read, or the image is not known to be stored.
+pub fn load_archive<'a>(
+    client: &'a Client,
+    path: &'a Path,
+    name: &'a ImageName,
+) -> LocalBoxFuture<'a, Result<Digest>> {
+    Box::pin(async move {
+        let progress = Progress::new(false);
+        let bar = progress.bar("Reading", None);
+        let path = path.to_owned();
+        let open = move || read::read(spool::open(&path, &bar)?, &bar);
+        let archive = tokio::task::spawn_blocking(open).await??;
+
+        let image = archive.images.first().context("the archive has no image")?;
+        let target = Repository::in_cluster(client, name);
+        copy::copy(
+            &archive.blobs,
+            image.root.clone(),
+            &target,
+            name.tag_or_default(),
+            &progress,
         )
         .await
     })

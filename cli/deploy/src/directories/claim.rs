@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use api_typed::app::AppObjects;
 use api_typed::backup::data_identity;
+use api_typed::object::Object as _;
 use api_typed::storage::{selected_node, volume_name};
+use api_typed::volume_transfer::IMPORTING;
 use compose_core::seeded_claims::{claim_layout, seed_digest, seed_record};
 use compose_core::{Cluster, HashedSecret, LocalPath, MountSource};
 use compose_model::Project;
@@ -105,6 +107,10 @@ impl Comparison<'_, '_> {
         let Some(claim) = self.cluster.bound_claim(name) else {
             return self.merge(copy, None).await;
         };
+        // An interrupted move from Docker has locked the claim before its first version.
+        if self.is_filled && claim.annotation(IMPORTING).is_some() {
+            return self.merge(copy, None).await;
+        }
         let choices = self.choices();
         if choices.local.is_empty()
             && choices.cluster.is_empty()
