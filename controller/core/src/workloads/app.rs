@@ -18,6 +18,7 @@ mod orphans;
 mod phases;
 mod readiness;
 mod rollout;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -280,9 +281,10 @@ impl AppController {
         }
 
         let (routes, deletions) = deletions(&phases, status, plan);
+        let (requests, stops) = snapshots::writes(&view, status);
         let (objects, workloads) = rollout.take_writes();
         Ok(Outcome {
-            writes: vec![objects, workloads, routes, deletions],
+            writes: vec![requests, objects, workloads, stops, routes, deletions],
             problem,
         })
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use api_typed::app::snapshots::DataReturn;
 use api_typed::app::{
     App, AppObjects, AppStatus, KeptImage, Location, LostRevision, Phase, SpecError,
     VolumeTakenOver, WorkloadKind, WorkloadState, written_locations,
@@ -81,7 +82,8 @@ pub(super) fn record(
 
 /// Returns the number of the revision to which a failure of the target revision returns.
 fn fallback(app: &App, status: &AppStatus) -> Option<i64> {
-    if !app.spec.rollout.auto_rollback {
+    // After `undo --with-data`, the image of the fallback may not belong to the data.
+    if !app.spec.rollout.auto_rollback || DataReturn::from_app(app).is_some() {
         return None;
     }
     Some(status.fallback(status.target_revision)?.number)
