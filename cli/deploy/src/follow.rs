@@ -4,6 +4,7 @@ mod diagnosis;
 mod endpoints;
 mod probe;
 mod tracker;
+mod way_back;
 
 use std::time::{Duration, Instant};
 
@@ -149,9 +150,10 @@ async fn conclude(
         Stage::Observing(number) => bail!("app/{name}: revision {number} is ready, {unanswered}"),
         Stage::Failed(failure) => {
             diagnosis.print(Some(&failure.revision)).await;
-            let is_over = |stage: &Stage| !matches!(stage, Stage::Failed(it) if it.is_rolling_back);
+            let is_over =
+                |stage: &Stage| !matches!(stage, Stage::Failed(failure) if failure.is_rolling_back);
             match wait_for(&stages, is_over).await {
-                Stage::Failed(last) => bail!("app/{name}: {}", last.message),
+                Stage::Failed(last) => return Err(way_back::offer(target, app, flags, &last).await),
                 _ => bail!("app/{name}: {}", failure.message),
             }
         }

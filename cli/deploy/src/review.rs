@@ -6,6 +6,7 @@ use compose_core::{Change, Current};
 use k8s_openapi::api::core::v1::Node;
 use kubectl::confirmation::confirm;
 use kubectl::report;
+use kubectl::rollout::with_data::snapshot_remarks;
 
 use crate::draft::{Deployment, Draft, Review};
 use crate::output::progress;
@@ -56,6 +57,11 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
             .extend(state.pod_security.needs(&draft.spec.objects));
         plan.warnings
             .extend(pod_security::level_grants(&draft.spec.objects));
+
+        if let Some(spec) = change.spec() {
+            plan.warnings
+                .extend(snapshot_remarks(&current, spec, jiff::Timestamp::now())?);
+        }
 
         let remarks = change
             .spec()

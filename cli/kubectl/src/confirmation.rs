@@ -4,11 +4,16 @@ use std::io::{self, IsTerminal as _};
 
 use crate::error::{Result, message};
 
+/// Returns whether the user can be asked.
+pub fn has_terminal() -> bool {
+    // The question is written to stderr, so that must be a terminal too.
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Succeeds if the user answers a question with yes. Otherwise the error begins with `outcome`, such as `nothing was
 /// changed`.
 pub async fn confirm(question: &str, outcome: &str) -> Result<()> {
-    // The question is written to stderr, so that must be a terminal too.
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !has_terminal() {
         return message(format!(
             "{outcome}: there is no terminal for a confirmation; add --yes to go on"
         ));

@@ -22,6 +22,7 @@ mod app;
 pub mod history;
 pub mod status_viewer;
 pub mod variables;
+pub mod with_data;
 
 /// Manage the rollout of a workload
 #[derive(Args, Debug)]
@@ -29,6 +30,7 @@ pub mod variables;
     ("Wait until a rollout has finished", "orlop rollout status deployment/web"),
     ("Roll back to the previous revision", "orlop rollout undo deployment/web"),
     ("Roll back all objects of an App, but not its data", "orlop rollout undo app/shop"),
+    ("Roll back an App together with the data of its volumes", "orlop rollout undo app/shop --with-data"),
     ("Restart the pods of a DaemonSet", "orlop rollout restart daemonset/node-watch"),
 ]))]
 #[command(mut_args(print_flags::in_subcommands))]
@@ -84,6 +86,10 @@ enum RolloutCommand {
         /// Revision to restore; 0 is the previous one, of an App the previous successful one
         #[arg(long, default_value_t = 0)]
         to_revision: i64,
+        /// Also return the volumes of an App to their snapshots from before the new image. Later
+        /// writes are lost
+        #[arg(long)]
+        with_data: bool,
         #[arg(long, value_name = "MODE", help = flag_help::DRY_RUN, value_enum, hide_possible_values = true, default_value_t, num_args = 0..=1, default_missing_value = "client", require_equals = true)]
         dry_run: DryRun,
         #[command(flatten)]
@@ -146,6 +152,21 @@ async fn run_action(
         }
         RolloutCommand::Undo {
             to_revision,
+            with_data: true,
+            dry_run,
+            consent,
+            ..
+        } => {
+            let options = with_data::Options {
+                to_revision: *to_revision,
+                dry_run: *dry_run,
+                yes: consent.yes,
+                stop_jobs: consent.stop_jobs,
+            };
+            undo_with_data(session, found, options, output).await
+        }
+        RolloutCommand::Undo {
+            to_revision,
             dry_run,
             consent,
             ..
@@ -154,6 +175,30 @@ async fn run_action(
         RolloutCommand::Resume(_) => pause(session, found, false, output).await,
         RolloutCommand::Restart(_) => restart(session, found, output).await,
     }
+}
+
+async fn undo_with_data(
+    session: &CliSession,
+    found: &ResourceInfo,
+    options: with_data::Options,
+    output: &ObjectPrinter,
+) -> Result<()> {
+    if !app::is_app(&found.value) {
+        return message("--with-data applies only to an App; leave it out");
+    }
+    let (mut app, status) = app::decode(&found.value)?;
+    app.status = Some(status);
+
+    let plan = command_plan::Plan {
+        cluster: Some(session.cluster()),
+        ..command_plan::Plan::default()
+    };
+    for line in plan.header() {
+        crate::report!("{line}");
+    }
+    let app = with_data::undo(&session.client, app, options).await?;
+    let result = format!("rolled back with its data{}", options.dry_run.suffix());
+    output.print_result(json!(app), &result)
 }
 
 async fn status(

@@ -47,7 +47,9 @@ impl<'a> Diagnosis<'a> {
             };
 
             let all = answer.findings.iter().flat_map(Finding::all);
-            for root in all.filter(|it| it.verdict == Verdict::Broken && it.causes.is_empty()) {
+            for root in all
+                .filter(|finding| finding.verdict == Verdict::Broken && finding.causes.is_empty())
+            {
                 if reported.insert((root.object.clone(), root.reason.clone())) {
                     report!("warning: {} {}", root.object, root.message);
                 }
@@ -59,9 +61,11 @@ impl<'a> Diagnosis<'a> {
 
     /// Prints why a revision has failed, or why the App is not ready.
     pub async fn print(&self, failed: Option<&Revision>) {
-        // After a rollback, the objects are those of another revision.
+        // After a rollback, the objects belong to another revision.
         let rolled_back = failed.filter(|revision| revision.phase != Phase::Failed);
-        if let Some(text) = self.last_problem.take().filter(|_| rolled_back.is_some()) {
+        if let Some(text) = self.last_problem.take()
+            && rolled_back.is_some()
+        {
             report!("\nBefore the rollback:\n{}", text.trim_end());
         }
 

@@ -34,7 +34,7 @@ enum Endpoint {
     LoadBalancer(String),
 }
 
-/// Returns the endpoints of a revision, with one URL for each host: that of its shortest path.
+/// Returns the endpoints of a revision, with one URL for each host, which has its shortest path.
 fn endpoints(spec: &AppSpec) -> Vec<Endpoint> {
     let mut ingresses = Vec::new();
     let mut services = Vec::new();
@@ -73,13 +73,13 @@ pub async fn print(target: &Target, spec: &AppSpec, flags: &RolloutArgs) -> bool
 fn published_ports(service: &Service) -> Result<Vec<String>> {
     let address = load_balancer::ingress(service)
         .iter()
-        .find_map(|it| it.ip.as_ref().or(it.hostname.as_ref()));
+        .find_map(|ingress| ingress.ip.as_ref().or(ingress.hostname.as_ref()));
     let Some(address) = address else {
         let condition = load_balancer::ready_condition(service);
         bail!(
             "it has no address{}",
             condition
-                .map(|it| format!(": {}", it.message))
+                .map(|condition| format!(": {}", condition.message))
                 .unwrap_or_default()
         );
     };
@@ -177,10 +177,14 @@ impl Endpoint {
             .context("the Ingress has no address")?;
         let addresses: Vec<IpAddr> = listed
             .iter()
-            .filter_map(|it| it.ip.as_ref()?.parse().ok())
+            .filter_map(|address| address.ip.as_ref()?.parse().ok())
             .collect();
-        let problem = certificate_problem(&ingress).filter(|_| url.has_tls);
-        // The problem can be that of another host of the Ingress.
+        let problem = if url.has_tls {
+            certificate_problem(&ingress)
+        } else {
+            None
+        };
+        // The problem can concern another host of the Ingress.
         match (
             probe::check(url, &addresses, problem.is_none()).await,
             problem,

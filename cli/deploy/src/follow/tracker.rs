@@ -77,10 +77,10 @@ fn stage_of(status: &AppStatus, revision: &Revision) -> Stage {
             };
             Stage::Failed(Box::new(Failure {
                 revision: revision.clone(),
-                message: status
-                    .failure()
-                    .filter(|_| is_last)
-                    .unwrap_or_else(replaced),
+                message: match status.failure() {
+                    Some(failure) if is_last => failure,
+                    _ => replaced(),
+                },
                 is_rolling_back: is_last && revision.phase == Phase::RollingBack,
             }))
         }
@@ -123,8 +123,9 @@ impl Tracker {
         };
         // An older revision can have the same content.
         let last = status.revisions.last().map_or(0, |last| last.number);
-        let is_own = |it: &&Revision| {
-            it.digest == self.digest && (it.number > self.earlier || it.number == last)
+        let is_own = |revision: &&Revision| {
+            revision.digest == self.digest
+                && (revision.number > self.earlier || revision.number == last)
         };
         self.number = self
             .number

@@ -32,12 +32,22 @@ mod tests;
 /// ControllerRevisions by the numbers of their revisions.
 type Stored = BTreeMap<i64, Value>;
 
+/// Return to an earlier revision.
+pub(super) struct Undo {
+    /// Number of that revision.
+    pub number: i64,
+    /// Next `spec` of the App.
+    pub spec: AppSpec,
+    /// Whether the App runs this content already.
+    is_unchanged: bool,
+}
+
 /// Returns whether an object is an App of Orlop. Other groups have kinds with that name.
 pub(super) fn is_app(object: &Value) -> bool {
     ObjectId::of(object).is("orlop.dev", "App")
 }
 
-fn decode(object: &Value) -> Result<(App, AppStatus)> {
+pub(super) fn decode(object: &Value) -> Result<(App, AppStatus)> {
     let mut app = App::deserialize(object)
         .or_else(|error| message(format!("cannot decode the App: {error}")))?;
     let status = app.status.take().unwrap_or_default();
@@ -136,7 +146,7 @@ pub(super) async fn show(
     } else {
         status.revisions.iter().collect()
     };
-    let stored = read(session, &app, &selected).await?;
+    let stored = read_revisions(&session.client, &app, &selected).await?;
     for revision in selected {
         let (spec, object) = content(&stored, revision)?;
         if output.is_table() {
@@ -262,7 +272,11 @@ fn kept(status: &AppStatus, number: i64) -> Result<&Revision> {
 }
 
 /// Reads the ControllerRevisions that exist of these revisions.
-async fn read(session: &CliSession, app: &App, revisions: &[&Revision]) -> Result<Stored> {
+pub(super) async fn read_revisions(
+    client: &client::Client,
+    app: &App,
+    revisions: &[&Revision],
+) -> Result<Stored> {
     let mut stored = Stored::new();
     for revision in revisions {
         let key = ObjectKey::new(app.namespace(), revision.name.as_str());
@@ -270,7 +284,7 @@ async fn read(session: &CliSession, app: &App, revisions: &[&Revision]) -> Resul
             resource: RestMapping::of::<ControllerRevision>(),
             key,
         };
-        let object = client::unless_missing(session.client.get_object(&target).await)?;
+        let object = client::unless_missing(client.get_object(&target).await)?;
         stored.extend(object.map(|object| (revision.number, object)));
     }
     Ok(stored)
@@ -298,7 +312,7 @@ pub(super) async fn rollback(
     stop_jobs: bool,
 ) -> Result<(i64, Option<(PatchType, Value)>)> {
     let (app, status) = decode(&found.value)?;
-    let stored = read(session, &app, &Vec::from_iter(&status.revisions)).await?;
+    let stored = read_revisions(&session.client, &app, &Vec::from_iter(&status.revisions)).await?;
     let (number, patch) = plan_rollback(&app, &status, &stored, to_revision, stop_jobs)?;
     Ok((number, patch.map(|patch| (PatchType::Json, patch))))
 }
@@ -349,13 +363,14 @@ pub(super) async fn review(
     Ok(())
 }
 
-fn plan_rollback(
+/// Selects the revision to return to. 0 is the previous successful revision.
+pub(super) fn plan_undo(
     app: &App,
     status: &AppStatus,
     stored: &Stored,
     to_revision: i64,
     stop_jobs: bool,
-) -> Result<(i64, Option<Value>)> {
+) -> Result<Undo> {
     // With --stop-jobs, a rollback that waits is repeated, instead of going back further.
     let is_waiting = App {
         status: Some(status.clone()),
@@ -396,14 +411,37 @@ fn plan_rollback(
     spec.keep_stops_and_restarts(running.as_ref().unwrap_or(&app.spec));
     spec.retry = app.spec.retry;
     spec.stop_jobs = stop_jobs;
-    if is_same(&spec) && !ends_wait {
-        if !current(app, status).is_some_and(|last| last.phase.has_failed()) {
-            return Ok((number, None));
-        }
+
+    let is_repeated = is_same(&spec) && !ends_wait;
+    let has_failed = current(app, status).is_some_and(|last| last.phase.has_failed());
+    if is_repeated && has_failed {
         // Only a change of the spec is a new revision.
         spec.retry = Some(spec.retry.unwrap_or(0).saturating_add(1));
     }
     spec.rollback_to = Some(number);
+    Ok(Undo {
+        number,
+        spec,
+        is_unchanged: is_repeated && !has_failed,
+    })
+}
+
+fn plan_rollback(
+    app: &App,
+    status: &AppStatus,
+    stored: &Stored,
+    to_revision: i64,
+    stop_jobs: bool,
+) -> Result<(i64, Option<Value>)> {
+    let Undo {
+        number,
+        spec,
+        is_unchanged,
+    } = plan_undo(app, status, stored, to_revision, stop_jobs)?;
+    if is_unchanged {
+        return Ok((number, None));
+    }
+
     let cause = format!("rollback to revision {number}");
     let (path, annotation) = match app.metadata.annotations {
         Some(_) => (
