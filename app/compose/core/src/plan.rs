@@ -1,5 +1,6 @@
 //! Describes what a deployment does to the objects of an App, to its visitors and to its data.
 
+mod anonymous;
 mod data;
 mod fields;
 mod images;
@@ -121,6 +122,7 @@ pub fn plan(
 
     comparison.add_objects(&mut plan);
     comparison.add_running_jobs(&mut plan);
+    anonymous::add_separate_volumes(&comparison, &mut plan);
     data::add_losses(&comparison, &mut plan);
     images::add_downgrades(&comparison, app, &old_objects, &new_objects, &mut plan);
     images::add_staying(&comparison, app, &old_objects, &new_objects, &mut plan);

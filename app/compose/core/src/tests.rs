@@ -344,6 +344,20 @@ services:
 }
 
 #[test]
+fn plan_says_that_replicas_do_not_share_anonymous_volumes() {
+    let warnings = |replicas: u32| {
+        let project =
+            format!("services: {{web: {{image: web, volumes: [/data], scale: {replicas}}}}}");
+        let change = crate::change::Change::Revision(deploy(&project, None));
+        let plan = crate::plan::plan("shop", "shop", None, &Default::default(), &change);
+        plan.unwrap().warnings.join("\n")
+    };
+
+    assert!(warnings(2).contains("anonymous volumes are per pod: /data"));
+    assert!(!warnings(1).contains("per pod"));
+}
+
+#[test]
 fn running_pod_gets_a_claim_only_when_it_is_replaced_anyway() {
     let project = |more: &str| {
         format!("services: {{db: {{image: db, restart: always, volumes: [/data], {more}}}}}")
