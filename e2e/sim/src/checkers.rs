@@ -38,7 +38,7 @@ pub struct Checkers {
     /// Jobs count each pod once.
     pub jobs: jobs::Jobs,
     /// An App runs its Job once for each change.
-    pub one_shots: apps::OneShots,
+    pub tasks: apps::Tasks,
     /// Names of the pods of StatefulSets are unique.
     pub stateful_sets: stateful_sets::StatefulSets,
     /// Nodes are not overcommitted.
@@ -71,7 +71,7 @@ impl Checkers {
             watch: watch::Watches::new(sim),
             pods: pods::Pods::new(sim),
             jobs: jobs::Jobs::new(sim),
-            one_shots: apps::OneShots::new(sim),
+            tasks: apps::Tasks::new(sim),
             stateful_sets: stateful_sets::StatefulSets::new(sim),
             capacity: capacity::Capacity::new(sim),
             preemptions: preemptions::Preemptions::new(sim),
@@ -106,10 +106,7 @@ impl Checkers {
             }
             () if event.key.starts_with(b"/batch/jobs/") => {
                 self.jobs.applied(event);
-                self.one_shots.applied(event);
-            }
-            () if event.key.starts_with(b"/apps/deployments/default/db") => {
-                self.one_shots.database(event)
+                self.tasks.applied(event);
             }
             () if event.key.starts_with(b"/core/nodes/") => {
                 self.capacity.node(event);

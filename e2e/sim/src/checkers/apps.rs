@@ -1,8 +1,8 @@
-//! `one-shot-runs-once`: an App creates no Job with the template of its last one that has completed on the same
-//! database, or of one that still runs. `app-whole-revision`: at the end, the objects of an App are exactly those of its
-//! target revision.
+//! `task-runs-once`: an App creates no Job with the template of its last completed Job, or of a Job
+//! that still runs. `app-whole-revision`: at the end, an App has exactly the objects of its target
+//! revision.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use api_typed::app::APP_LABEL;
@@ -17,41 +17,23 @@ use crate::event_loop::Sim;
 const PREFIXES: [&str; 3] = ["/apps/deployments/", "/core/configmaps/", "/core/services/"];
 
 /// Checker of the Job of an App. A simulation has one App with one Job, whose image identifies its template.
-pub struct OneShots {
+pub struct Tasks {
     sim: Sim,
     /// Images of the Jobs that have not ended, by key.
     running: RefCell<BTreeMap<String, Value>>,
     /// Image of the last Job that has completed.
     completed: RefCell<Value>,
-    /// Pod template of the database.
-    database: RefCell<Value>,
-    /// Whether the database has been replaced since the last Job was created. It has no volume, so it is empty then.
-    is_database_new: Cell<bool>,
 }
 
-// === impl OneShots ===
+// === impl Tasks ===
 
-impl OneShots {
+impl Tasks {
     /// Creates the checker.
     pub fn new(sim: &Sim) -> Self {
         Self {
             sim: sim.clone(),
             running: RefCell::default(),
             completed: RefCell::default(),
-            database: RefCell::default(),
-            is_database_new: Cell::default(),
-        }
-    }
-
-    /// Records a store event of the Deployment of the database.
-    pub fn database(&self, event: &KvEvent) {
-        let KvChange::Put { value, .. } = &event.change else {
-            return;
-        };
-        let mut deployment = super::decode(value);
-        let template = deployment["spec"]["template"].take();
-        if self.database.replace(template.clone()) != template {
-            self.is_database_new.set(true);
         }
     }
 
@@ -68,12 +50,9 @@ impl OneShots {
         }
         let image = &job["spec"]["template"]["spec"]["containers"][0]["image"];
         if previous.is_none() {
-            if self.is_database_new.take() {
-                self.completed.take();
-            }
             if *image == *self.completed.borrow() || running.values().any(|other| other == image) {
                 self.sim.report_violation(
-                    "one-shot-runs-once",
+                    "task-runs-once",
                     format!("{key} runs {image} a second time"),
                 );
             }

@@ -26,6 +26,7 @@ struct Release {
     /// Version of the web server and of its configuration.
     number: u64,
     database: u64,
+    /// Version of the template of the task. A deployment changes it, and a restart does not.
     migration: u64,
     defect: Option<Defect>,
 }
@@ -168,8 +169,6 @@ fn spec(
         None => {}
     }
     let is_first = number == 0;
-    // The database has no volume, so each version needs its own run. The checker tells runs apart by their images.
-    let migration = migration * 1000 + database;
     let mut job = json!({"backoffLimit": if is_first { 10 } else { 0 }, "template": template("migrate", migration)});
     job["template"]["spec"]["restartPolicy"] = json!("Never");
     job["ttlSecondsAfterFinished"] = json!([0, 100_000][sim.index(2)]);
