@@ -531,7 +531,7 @@ fn endurance() -> Result<()> {
     ]);
     edits
         .env("ORLOP_EDITS_FIRST_SEED", first_seed.to_string())
-        .env("ORLOP_EDITS_SEEDS", "1000");
+        .env("ORLOP_EDITS_SEEDS", "2200");
 
     let run = |flags: &[&str]| execute(endurance::command(&[])?.args(flags));
     all([
