@@ -23,6 +23,9 @@ NEEDED_BY = {
 }
 HAS_DATA_OF = {"web": {"files"}, "db": {"rows", "jobs"}, "cache": {"jobs"}}
 
+# Each version of the application can read the files of later versions.
+OWN_CODE = {"rollback": "always"}
+
 SCHEMA = (
     "CREATE TABLE IF NOT EXISTS rows (number int PRIMARY KEY)",
     "CREATE TABLE IF NOT EXISTS jobs (number int PRIMARY KEY)",
@@ -236,8 +239,14 @@ class Project:
                 "volumes": mount("web", "/uploads"),
                 "deploy": {"replicas": self.web_replicas, **update},
                 "healthcheck": health(["CMD", "bash", "-c", ": </dev/tcp/127.0.0.1/8000"]),
+                "x-orlop": OWN_CODE,
             },
-            "worker": {**app, "command": ["work"], "volumes": mount("worker", "/reports")},
+            "worker": {
+                **app,
+                "command": ["work"],
+                "volumes": mount("worker", "/reports"),
+                "x-orlop": OWN_CODE,
+            },
             "db": {
                 "image": f"postgres:{self.postgres}",
                 "command": self.arguments("db"),
@@ -320,10 +329,14 @@ class Project:
             "args": self.arguments("db"),
             "env": [{"name": "POSTGRES_PASSWORD", "value": PASSWORD}],
         }
+        # A Job of manifests runs again only with another template, so it names its volume.
         migration = {
             "restartPolicy": "OnFailure",
-            "containers": [{"name": "migrate", **app("migrate")}],
+            "containers": [
+                {"name": "migrate", **app("migrate", DATABASE_VOLUME=volumes.get("db", ""))}
+            ],
         }
+        after_database = {"app.orlop.dev/depends-on": f"{self.name('db')}=healthy"}
         size = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
         replication = {
             "off": {"annotations": {"orlop.dev/replicate": "false"}},
@@ -342,7 +355,13 @@ class Project:
                 for name in volumes.values()
             ),
             manifest("v1", "ConfigMap", proxy_conf, data={"default.conf": self.site_conf()}),
-            manifest("batch/v1", "Job", "migrate", spec={"template": {"spec": migration}}),
+            manifest(
+                "batch/v1",
+                "Job",
+                "migrate",
+                metadata={"name": "migrate", "annotations": after_database},
+                spec={"template": {"spec": migration}},
+            ),
             *workload(
                 "Deployment",
                 self.name("proxy"),
@@ -407,7 +426,10 @@ def workload(kind, name, container, port, mount, **spec):
 
     template = {"metadata": {"labels": labels}, "spec": pod}
     spec |= {"selector": {"matchLabels": labels}, "template": template}
-    objects = [manifest("apps/v1", kind, name, spec=spec)]
+    metadata = {"name": name}
+    if container["image"] == NAME:
+        metadata["annotations"] = {"app.orlop.dev/rollback": OWN_CODE["rollback"]}
+    objects = [manifest("apps/v1", kind, name, metadata=metadata, spec=spec)]
     if port:
         container["readinessProbe"] = {"tcpSocket": {"port": port}, "periodSeconds": 2}
         # As for a Compose service, requests that are on their way get time to arrive.

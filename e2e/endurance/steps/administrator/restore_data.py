@@ -45,6 +45,7 @@ def run(team, interrupt="no"):
 
     backups.replace_data(team, backup.contents, restore)
 
-    # The plan warns that only another revision runs the migrations again.
-    if backup.project.migrations != team.project.migrations:
-        releases.deploy(team, releases.next_version)
+    # The restore runs the migrations that the backup lacks.
+    if team.releases[-1:] == [team.project]:
+        result = team.run(f"orlop rollout status app/{NAME} -n {NAME}")
+        releases.check_running(team, team.project, result)

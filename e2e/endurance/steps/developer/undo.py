@@ -30,9 +30,8 @@ def run(team):
             team.clients_of({"name": name}, NEEDED_BY, []), f"the plan says of {name}: {reason}"
         )
 
-    # The earlier image of a service with a volume and no route needs a confirmation. It must still
-    # lose nothing.
-    team.run(f"{command} --yes" if "data loss: " in plan else command)
+    # The application declares `rollback: always`, so its earlier image needs no confirmation.
+    team.run(command)
     result = team.run(f"orlop rollout status app/{NAME} -n {NAME}")
 
     team.project = team.releases[-2]
