@@ -1,10 +1,7 @@
 """A worker without `restart` crashed in the night."""
 
-import time
-
 from lab.app import App
-from lab.waiting import assert_becomes, scaled, wait_until
-from trials.apps.services import is_running
+from lab.waiting import assert_becomes
 
 PROJECT = """
 services:
@@ -17,14 +14,10 @@ services:
 
 
 def test_dead_worker(app: App) -> None:
-    """Deploying again starts the worker, as `docker compose up` does."""
+    """A program that fails is started again."""
     app.write_compose(PROJECT)
     app.deploy()
 
     app.shell("worker", "touch /tmp/crash")
-    wait_until(lambda: not is_running(app, "worker"), "the worker has crashed")
-    # The controllers get time to notice the crash.
-    time.sleep(scaled(3))
 
-    app.deploy()
-    assert_becomes(lambda: is_running(app, "worker"), True, 15)
+    assert_becomes(lambda: "restarts: 1" in app.compose("ps", "--status", "running").stdout, True)

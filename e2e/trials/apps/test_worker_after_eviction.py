@@ -12,10 +12,7 @@ services:
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="a service without `restart` becomes a Job, which is complete after an exit with 0",
-)
+@pytest.mark.gate
 def test_worker_after_eviction(app: App) -> None:
     """A worker that a drain has evicted runs again."""
     app.write_compose(PROJECT)

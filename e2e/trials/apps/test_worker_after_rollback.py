@@ -1,7 +1,5 @@
 """A release changes a worker without `restart` and the web service. The web service fails."""
 
-import pytest
-
 from lab.app import App
 from trials.apps.releases import deploy_until_rolled_back
 from trials.apps.services import assert_prints
@@ -17,10 +15,6 @@ services:
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="a service without `restart` becomes a Job, which a rollback does not run again",
-)
 def test_worker_after_rollback(app: App) -> None:
     """After an automatic rollback, the worker runs the previous release."""
     app.write_compose(PROJECT % {"release": 1})

@@ -107,7 +107,7 @@ def test_deploy(cluster: LocalCluster, app: App) -> None:
     assert re.search(rf"/data moves to {replica}, .* last \d+ s", prediction), prediction
     assert "get a replica" not in app.deploy().output
 
-    # A service without `restart` is a Job, which must not count the move as a failure.
+    # A service without `restart` returns after the move.
     app.namespace.orlop("volume", "move", "data", "--to-node", replica)
     running = [pod for pod in app.pods("db") if pod["status"].get("phase") == "Running"]
     assert [pod["spec"]["nodeName"] for pod in running] == [replica]

@@ -73,8 +73,7 @@ def test_restore_app_in_place(app: App, backups: Backups) -> None:
     restored = restore()
     assert states(app) == ["saved", "saved"]
 
-    # The next release migrates the restored data once.
-    deploy(app, "fixed")
+    # The restore has migrated the restored data once.
     assert app.shell("db", "cat /data/migrations").split() == ["run", "run"]
 
     undo = re.search(r"`orlop (volume recover [^`]*)`", restored.output)
