@@ -177,7 +177,11 @@ async fn require_stoppable(
                 pod.name()
             ));
         }
-        if !stop_jobs && pod.controller().is_none_or(|owner| owner.kind == "Job") {
+        if !stop_jobs
+            && pod
+                .controller()
+                .is_none_or(|owner| owner.api_version != "apps/v1")
+        {
             return running_task(pod.name());
         }
     }

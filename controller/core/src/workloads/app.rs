@@ -26,7 +26,7 @@ mod writers;
 
 use api::rbac::Rule;
 use api_typed::app::{
-    self, APP_LABEL, App, AppSpec, AppStatus, ObjectId, Phase, READY, WorkloadState,
+    self, APP_LABEL, App, AppObjects, AppSpec, AppStatus, ObjectId, Phase, READY, WorkloadState,
 };
 use api_typed::condition;
 use api_typed::object::Object as _;
@@ -198,7 +198,8 @@ impl AppController {
     ) -> Result<Outcome, RevisionError> {
         // Read the objects of the App. If that needs live reads, continue when their results are
         // there.
-        let workloads = spec.workloads()?;
+        let parsed = AppObjects::parse(spec)?;
+        let workloads = parsed.start_order()?;
         let ids = objects::relevant(spec, status)
             .into_iter()
             .chain(jobs::uncached(cache, app, status));
@@ -219,6 +220,7 @@ impl AppController {
             cache,
             app,
             spec,
+            objects: &parsed,
             digests,
             live,
             migrations: Vec::new(),

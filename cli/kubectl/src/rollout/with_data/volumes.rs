@@ -188,8 +188,8 @@ impl<'a> Volumes<'a> {
             "To return all volumes to a backup, run these commands; add --backup ID to the restore \
              if the last backup is newer than the release:\n  \
              orlop compose -p {name} stop -n {namespace}\n  \
-             orlop backup restore-data app/{name} -n {namespace}\n  \
              orlop rollout undo app/{name} -n {namespace} --to-revision {} --yes\n  \
+             orlop backup restore-data app/{name} -n {namespace}\n  \
              orlop compose -p {name} start -n {namespace}",
             self.number
         )

@@ -55,13 +55,16 @@ pub(super) fn record<'a>(
         return Ok(Vec::new());
     }
 
-    let objects = AppObjects::parse(view.spec)?;
-    let target = objects.possible_writers();
-    // Error ignored: an unreadable revision has failed for that reason, and declares no policies.
-    let latest = AppObjects::parse(&view.app.spec).unwrap_or(objects);
+    let target = view.objects.possible_writers();
+    let mut failed = None;
+    if view.stage == Stage::RollingBack {
+        // Error ignored: an unreadable revision has failed for that reason, and has no policies.
+        failed = AppObjects::parse(&view.app.spec).ok();
+    }
+    let latest = failed.as_ref().unwrap_or(view.objects);
     let mut workloads = Vec::new();
     for id in view.live.keys() {
-        workloads.extend(LiveWorkload::read(view, id, &latest)?);
+        workloads.extend(LiveWorkload::read(view, id, latest)?);
     }
 
     let revision = status.revisions.last().map_or(0, |last| last.number);
@@ -92,7 +95,7 @@ pub(super) fn record<'a>(
         }
     }
     started.record_departures(&target, revision);
-    started.apply_policies(&latest);
+    started.apply_policies(latest);
     Ok(workloads)
 }
 

@@ -36,10 +36,6 @@ pub(super) fn writes(view: &View, status: &AppStatus) -> (Vec<PlannedWrite>, Vec
     let mut patches = Vec::new();
     let mut deletions = Vec::new();
     let mut deleted = BTreeSet::new();
-    // An unreadable revision has failed before this call.
-    let Ok(objects) = AppObjects::parse(view.spec) else {
-        return (patches, deletions);
-    };
 
     for claim in view
         .cache
@@ -48,7 +44,7 @@ pub(super) fn writes(view: &View, status: &AppStatus) -> (Vec<PlannedWrite>, Vec
         let volume = Volume {
             view,
             status,
-            objects: &objects,
+            objects: view.objects,
             claim,
         };
         let stored = SnapshotRequest::from_claim(claim);
@@ -223,8 +219,10 @@ impl Volume<'_> {
             pods.retain(|pod| pod.label(APP_LABEL) == Some(self.view.app.name()));
         }
         pods.retain(|pod| {
-            let is_task = pod.controller().is_none_or(|owner| owner.kind == "Job");
-            !pod.is_terminating() && (!is_task || self.view.spec.stop_jobs)
+            let is_task = pod
+                .controller()
+                .is_none_or(|owner| owner.api_version != "apps/v1");
+            !pod.is_terminating() && (!is_task || is_server(pod) || self.view.spec.stop_jobs)
         });
         pods
     }

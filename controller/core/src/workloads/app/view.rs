@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use api_typed::app::{APPLIED_DIGEST, App, AppSpec, AppStatus, ObjectId, Phase, Workload};
+use api_typed::app::{
+    APPLIED_DIGEST, App, AppObjects, AppSpec, AppStatus, ObjectId, Phase, Workload,
+};
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 
@@ -34,6 +36,8 @@ pub(super) struct View<'a> {
     pub app: &'a App,
     /// Content of the target revision.
     pub spec: &'a AppSpec,
+    /// Its objects, read through their types.
+    pub objects: &'a AppObjects<'a>,
     /// Digests of its entries.
     pub digests: BTreeMap<ObjectId, String>,
     pub live: BTreeMap<ObjectId, Live>,
