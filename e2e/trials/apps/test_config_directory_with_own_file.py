@@ -1,7 +1,5 @@
 """Mosquitto and Synapse keep files that people edit beside files that the program writes."""
 
-import pytest
-
 from lab.app import App
 
 PROJECT = """
@@ -10,10 +8,6 @@ services:
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="a mounted directory can only be kept or replaced as a whole, so the edit is refused",
-)
 def test_config_directory_with_own_file(app: App) -> None:
     """An edited file of a relative directory is deployed, and the service's own files stay."""
     app.write("config/broker.conf", "open\n")

@@ -2,8 +2,6 @@
 
 import os
 
-import pytest
-
 from lab.app import App
 
 PROJECT = """
@@ -12,10 +10,6 @@ services:
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="a directory is uploaded like source code, with the owner 1000 and the mode 0644",
-)
 def test_directory_keeps_owner(app: App) -> None:
     """A service can write to the files of a relative directory that belong to its user."""
     rows = app.write("data/rows", "old\n", 0o600)

@@ -2,8 +2,6 @@
 
 import os
 
-import pytest
-
 from lab.app import App
 
 PROJECT = """
@@ -12,9 +10,6 @@ services:
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError, reason="a directory is uploaded as an image, which is limited to 1 GiB"
-)
 def test_large_data_directory(app: App) -> None:
     """A directory with data is not refused for its size."""
     # A sparse file keeps the test short.

@@ -1,7 +1,5 @@
 """Many files write $PWD/site for ./site. The nodes do not have the project's folder."""
 
-import pytest
-
 from lab.app import App
 
 PROJECT = """
@@ -10,10 +8,6 @@ services:
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="each absolute path counts as a path of the node, even inside the project's folder",
-)
 def test_mount_with_pwd(app: App) -> None:
     """An absolute path inside the project is uploaded like a relative path, or refused."""
     app.write("site/index.html", "hello")
