@@ -35,7 +35,7 @@ class _Server(http.server.ThreadingHTTPServer):
 
 
 class HttpServer:
-    """Answers and records requests on a free port, while a `with` block runs.
+    """Answers and records requests while a `with` block runs, by default on a free port.
 
     A request for `early_path` is answered without waiting for its body.
     """
@@ -47,6 +47,7 @@ class HttpServer:
         tls: ssl.SSLContext | None = None,
         keep_alive: bool = False,
         early_path: str | None = None,
+        port: int = 0,
     ) -> None:
         requests: list[Request] = []
 
@@ -73,7 +74,7 @@ class HttpServer:
             def log_message(self, *_: object) -> None:
                 pass
 
-        self._server = _Server((address, 0), Handler)
+        self._server = _Server((address, port), Handler)
         if tls:
             # A failing handshake must not hold up the thread that accepts connections.
             self._server.socket = tls.wrap_socket(

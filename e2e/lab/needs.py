@@ -67,6 +67,7 @@ PROBES: dict[str, Callable[[], bool]] = {
     "clients/prepare-apps": lambda: (clients_directory() / "apps/base.tar").exists(),
     "clients/prepare-docker": lambda: (clients_directory() / "docker").exists(),
     "clients/prepare-guest": lambda: any(clients_directory().glob("guest/*/root.img")),
+    "clients/prepare-stacks": lambda: (clients_directory() / "stacks/layers").exists(),
     # Paths of test programs that run in the guest; see vm/README.md.
     "ORLOP_TEST_VOLUME_TESTS": lambda: "ORLOP_TEST_VOLUME_TESTS" in os.environ,
     "ORLOP_TEST_RUNTIME_TESTS": lambda: "ORLOP_TEST_RUNTIME_TESTS" in os.environ,
