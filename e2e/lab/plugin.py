@@ -13,7 +13,7 @@ from lab import needs, sandbox
 pytest_plugins = ["lab.fixtures"]
 
 # Failed assertions in the helper modules of the tests also show what they compared.
-pytest.register_assert_rewrite("trials", "situations", "apps", "nginx", "vm")
+pytest.register_assert_rewrite("trials", "situations", "apps", "stacks", "nginx", "vm")
 
 # Maximum number of lines that a report shows of each log.
 REPORTED_LINES = 40

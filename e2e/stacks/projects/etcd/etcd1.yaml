@@ -1,0 +1,9 @@
+name: etcd1
+data-dir: /etcd-data
+listen-client-urls: http://0.0.0.0:2379
+listen-peer-urls: http://0.0.0.0:2380
+advertise-client-urls: http://etcd1:2379
+initial-advertise-peer-urls: http://etcd1:2380
+initial-cluster: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
+enable-grpc-gateway: true
+quota-backend-bytes: 100000000

@@ -1,0 +1,7 @@
+global:
+  scrape_interval: 2s
+
+scrape_configs:
+  - job_name: first
+    static_configs:
+      - targets: ["node-exporter:9100"]
