@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [gate, fresh-debian, lab, conformance, gateway-api, certificates, vm, simulator, load, nginx, operations, networks, backups, images, apps, endurance, situations, trials, web, fuzz, build-stats, benchmarks, churn]
+        stage: [gate, fresh-debian, lab, conformance, gateway-api, certificates, vm, simulator, load, nginx, operations, networks, backups, images, apps, stacks, endurance, situations, trials, web, fuzz, build-stats, benchmarks, churn]
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
@@ -25,5 +25,10 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
+      # The images of the stacks have the Python of Debian 12.
+      - if: matrix.stage == 'stacks'
+        uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
       - run: .ci/install ${{ matrix.stage }}
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask nightly --only ${{ matrix.stage }}

@@ -128,6 +128,11 @@ const STAGES: &[Stage] = &[
         run: apps,
     },
     Stage {
+        name: "stacks",
+        needs: &[CONTAINERS, PYTEST, &[GIT, LOOP_DEVICES]],
+        run: stacks,
+    },
+    Stage {
         name: "endurance",
         needs: &[CONTAINERS, &[GO, LOOP_DEVICES, PYTHON]],
         run: endurance,
@@ -512,6 +517,12 @@ fn apps() -> Result<()> {
     execute(&mut script("e2e/clients/prepare-apps"))?;
     execute(&mut script("e2e/clients/prepare-earlier-orlop"))?;
     execute(&mut pytest("apps")?)
+}
+
+/// Compares packaged applications under Orlop with the same applications under Docker.
+fn stacks() -> Result<()> {
+    execute(&mut script("e2e/clients/prepare-stacks"))?;
+    execute(&mut pytest("stacks")?)
 }
 
 /// Runs new seeds on the cores. On real hosts, runs the checked-in scripts, and then an hour of new seeds.
