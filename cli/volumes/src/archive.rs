@@ -7,7 +7,8 @@
 mod extract;
 mod platform;
 mod read;
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests;
 
 use std::collections::BTreeMap;
@@ -273,6 +274,9 @@ impl<'a> Packer<'a> {
         header.set_mtime(entry.modified);
         let path = if entry.is_root() {
             Path::new("./")
+        } else if entry.path.to_str().is_none() {
+            self.write_long_name(&entry.path)?;
+            Path::new("long-name")
         } else {
             entry.path.as_path()
         };
@@ -294,6 +298,17 @@ impl<'a> Packer<'a> {
             )));
         }
         Ok(())
+    }
+
+    /// Writes the name of the next entry. The crate `tar` cannot shorten every name that is not
+    /// UTF-8, which it does for the entry's own header.
+    fn write_long_name(&mut self, path: &Path) -> io::Result<()> {
+        let name = [path.as_os_str().as_encoded_bytes(), &[0]].concat();
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::GNULongName);
+        header.set_size(name.len() as u64);
+        self.builder
+            .append_data(&mut header, "@LongLink", name.as_slice())
     }
 
     /// Ends the archive.
