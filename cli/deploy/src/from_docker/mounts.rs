@@ -9,7 +9,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use api_typed::app::{AppObjects, PodOwner};
+use api_typed::object::Object as _;
 use compose_core::object_name;
+use directory_core::DIRECTORY;
+use k8s_openapi::api::core::v1::Container as PodContainer;
 use kubectl::report;
 use volume_files::archive::{Entry, Summary, Visitor};
 use volume_files::import::measure;
@@ -59,21 +62,15 @@ pub fn match_mounts(containers: &[Container], objects: &AppObjects<'_>) -> Match
                 matching.leave_out(container, mount, &reason);
                 continue;
             }
-            // A read-only directory comes from the project, as in every deployment.
-            let has_data = mount.kind == "volume" || (mount.kind == "bind" && mount.is_writable);
-            if !has_data {
+            if mount.kind != "volume" && mount.kind != "bind" {
                 continue;
             }
 
-            // Only a `VOLUME` of the image becomes a directory of the volume around it.
             let volume = found.and_then(|(owner, own)| {
-                let mut own_mounts = own.volume_mounts.iter().flatten();
-                let is_written = own_mounts
-                    .any(|own| Path::new(&own.mount_path) == path && own.read_only != Some(true));
-                if mount.kind == "bind" && !is_written {
-                    return None;
-                }
-                Volume::at(owner, own, path, ordinal)
+                let volume = Volume::at(owner, own, path, ordinal)?;
+                let is_copied =
+                    mount.kind == "volume" || is_bind_copied(objects, own, mount, &volume);
+                is_copied.then_some(volume)
             });
             match volume {
                 Some(volume) => candidates.push(Transfer {
@@ -81,6 +78,7 @@ pub fn match_mounts(containers: &[Container], objects: &AppObjects<'_>) -> Match
                     mount: mount.clone(),
                     volume,
                 }),
+                None if mount.kind == "bind" && !mount.is_writable => {}
                 None if mount.kind == "bind" => matching.leave_out(
                     container,
                     mount,
@@ -106,6 +104,24 @@ pub fn match_mounts(containers: &[Container], objects: &AppObjects<'_>) -> Match
         matching.add(candidate);
     }
     matching
+}
+
+/// Returns whether a bind mount has the data for `volume`. What a service only reads from the
+/// project comes from the project, as in every deployment.
+fn is_bind_copied(
+    objects: &AppObjects<'_>,
+    container: &PodContainer,
+    mount: &Mount,
+    volume: &Volume,
+) -> bool {
+    let mut own_mounts = container.volume_mounts.iter().flatten();
+    let Some(own) = own_mounts.find(|own| Path::new(&own.mount_path) == mount.destination) else {
+        return false;
+    };
+
+    let claim = objects.claim(&volume.claim);
+    let is_project_path = claim.is_some_and(|claim| claim.annotation(DIRECTORY).is_some());
+    !is_project_path || (mount.is_writable && own.read_only != Some(true))
 }
 
 fn is_node_path(owner: &PodOwner<'_>, mount: &Mount) -> bool {
