@@ -27,7 +27,7 @@ mod service_cidr;
 mod tls_secret;
 
 // Workloads, admission, access and deletion.
-mod app;
+pub(crate) mod app;
 mod autoscaler;
 pub(crate) mod compose;
 mod cron_job;

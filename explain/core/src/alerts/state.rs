@@ -12,6 +12,7 @@ use explain_types::{ObjectId, Verdict};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::kinds::app::is_way_back;
 use crate::kinds::backups::RESTORE_VOLUMES;
 
 /// Maximum number of alerts. With the limits below, they fit into one Secret.
@@ -260,6 +261,11 @@ fn text(problem: &Problem, has_evidence: bool) -> String {
         .iter()
         .skip(1)
         .find(|fix| fix.command.starts_with(RESTORE_VOLUMES));
+    // Only the reader can decide to give up the data that was written since a release.
+    let way_back = cause
+        .fixes
+        .iter()
+        .find(|other| is_way_back(other) && fix.is_none_or(|fix| fix.command != other.command));
     let subject = problem
         .affected
         .first()
@@ -285,7 +291,7 @@ fn text(problem: &Problem, has_evidence: bool) -> String {
         })
         .join("\n")
     };
-    let fixes = fix.into_iter().chain(restore).map(lines);
+    let fixes = way_back.into_iter().chain(fix).chain(restore).map(lines);
     for line in fixes.chain([details, silence]).chain(evidence) {
         // A command is never cut, nor separated from its risks.
         if text.len() + line.len() < MAX_TEXT_BYTES {

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::summary;
 use crate::context::Context;
+use crate::kinds::app::is_way_back;
 use crate::kinds::backups::is_preview;
 use crate::kinds::reboot::is_planned;
 use crate::kinds::symptoms::is_route;
@@ -304,6 +305,12 @@ impl Results {
                 };
                 (problem, BTreeSet::new())
             });
+
+            // The first chain can begin at a workload, which does not know that its release stopped.
+            if !problem.cause.fixes.iter().any(is_way_back) {
+                let way_back = finding.fixes.iter().find(|fix| is_way_back(fix));
+                problem.cause.fixes.extend(way_back.cloned());
+            }
 
             problem.verdict = problem.verdict.max(finding.verdict);
             // A preview can break what is outside it, for example with a webhook.

@@ -182,6 +182,11 @@ fn failed_job(cx: &Context<'_>, app: &App, status: &AppStatus) -> Vec<Finding> {
     causes
 }
 
+/// Returns whether a fix returns the image and the data of an App whose release has stopped.
+pub(crate) fn is_way_back(fix: &Fix) -> bool {
+    fix.command.ends_with(" --with-data")
+}
+
 fn with_remedy(finding: Finding, app: &App, status: &AppStatus) -> Finding {
     let finding = finding.advice("remove the cause in the project, and run orlop deploy again");
     if let Some(command) = app.way_back() {
