@@ -25,7 +25,7 @@ impl Change {
             retry: app.spec.retry,
             ..spec
         };
-        // A revision that only drops `rollbackTo` would run the Jobs of the older release.
+        // Dropping `rollbackTo` alone is no change. It would run the Jobs of older manifests.
         if spec
             != (AppSpec {
                 rollback_to: None,
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_that_has_died_is_started_again() {
+    fn job_that_has_failed_is_started_again() {
         let revisions = json!([{"number": 1, "digest": spec("a").digest(), "phase": "Succeeded"}]);
         let app = app(
             &spec("a"),

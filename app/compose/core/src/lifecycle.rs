@@ -1,4 +1,5 @@
-//! The revisions of `compose restart`, `stop` and `start`: the one that runs, with other annotations.
+//! The revisions of `compose restart`, `stop` and `start`: the one that runs, with other
+//! annotations.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +39,8 @@ pub enum OperationError {
     UnknownService(String, String),
     /// Stopping this migration would start the services that wait for it.
     #[error(
-        "other services wait until {0} has completed; return to the last release with `orlop rollout undo {1} --stop-jobs`"
+        "other services wait until {0} has completed; return to the last release with \
+         `orlop rollout undo {1} --stop-jobs`"
     )]
     Awaited(String, String),
     /// The revision that runs is invalid.
@@ -48,8 +50,8 @@ pub enum OperationError {
 
 /// Returns the revision in which an operation is applied to the named services, or else to all.
 ///
-/// With `follows_dependencies`, a start includes what they depend on, and a restart the services that depend on them
-/// with `restart: true`. `now` is the time as text.
+/// With `follows_dependencies`, a start includes what they depend on, and a restart the services
+/// that depend on them with `restart: true`. `now` is the time as text.
 ///
 /// # Errors
 /// If a name is unknown, or a stop would let services start whose migration has not completed.
@@ -97,7 +99,7 @@ pub fn operate(
                     workload
                         .dependencies
                         .iter()
-                        .filter_map(|it| all.get(it.position).copied()),
+                        .filter_map(|dependency| all.get(dependency.position).copied()),
                 );
             }
         }
@@ -105,13 +107,13 @@ pub fn operate(
 
     let others = workloads
         .iter()
-        .filter(|it| operation == Operation::Stop && !affected.contains(it.service));
+        .filter(|workload| operation == Operation::Stop && !affected.contains(workload.service));
     let awaited = others
-        .flat_map(|it| &it.dependencies)
-        .filter(|it| it.condition == StartCondition::Completed);
+        .flat_map(|workload| &workload.dependencies)
+        .filter(|dependency| dependency.condition == StartCondition::Completed);
     for job in awaited
-        .filter_map(|it| workloads.get(it.position))
-        .filter(|it| affected.contains(it.service))
+        .filter_map(|dependency| workloads.get(dependency.position))
+        .filter(|job| affected.contains(job.service))
     {
         if runs_of(app, job.entry)
             .is_some_and(|runs| runs.is_unfinished() && runs.digest == app::entry_digest(job.entry))

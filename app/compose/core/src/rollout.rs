@@ -1,4 +1,5 @@
-//! Deployments, StatefulSets, DaemonSets, Jobs and CronJobs: in which order and how their pods are replaced.
+//! Deployments, StatefulSets, DaemonSets, Jobs and CronJobs: in which order and how their pods are
+//! replaced.
 
 use std::collections::BTreeMap;
 
@@ -46,9 +47,13 @@ pub(crate) fn add<'a>(
     mut templates: Templates<'a>,
 ) {
     let mut done = BTreeMap::<&str, Added>::new();
-    // A template depends on those of its dependencies, which have no cycles.
-    while let Some((name, workload)) = workloads.iter().find(|(name, it)| {
-        !done.contains_key(*name) && it.dependencies.keys().all(|name| done.contains_key(name))
+    // A template depends on the templates of its dependencies, which have no cycles.
+    while let Some((name, workload)) = workloads.iter().find(|(name, workload)| {
+        !done.contains_key(*name)
+            && workload
+                .dependencies
+                .keys()
+                .all(|name| done.contains_key(name))
     }) {
         let mut template = templates.remove(name).unwrap_or_default();
         let followed = workload
@@ -92,12 +97,15 @@ pub(crate) fn add<'a>(
     }
 }
 
-/// Returns the value of [`RESTARTS_WITH`]. It changes when a followed workload is replaced, and only then: after
-/// `up --no-deps`, the hash in the `previous` workload can be that of an edit which was never deployed.
+/// Returns the value of [`RESTARTS_WITH`]. It changes when a followed workload is replaced, and
+/// only then: after `up --no-deps`, the hash in the `previous` workload can come from an edit which
+/// was never deployed.
 fn restarts_with(followed: &[&Added], previous: &Value) -> Option<String> {
     followed.first()?;
     let earlier = previous["spec"]["template"]["metadata"]["annotations"][RESTARTS_WITH].as_str();
-    if let Some(earlier) = earlier.filter(|_| followed.iter().all(|added| !added.is_replaced)) {
+    if let Some(earlier) = earlier
+        && followed.iter().all(|added| !added.is_replaced)
+    {
         return Some(earlier.to_owned());
     }
 
@@ -108,7 +116,8 @@ fn restarts_with(followed: &[&Added], previous: &Value) -> Option<String> {
     Some(Digest::of(format!("{templates}{}", earlier.unwrap_or_default()).as_bytes()).to_string())
 }
 
-/// Returns whether a deployed template differs from `plain` only in its hints and in the delay of the stop signal.
+/// Returns whether a deployed template differs from `plain` only in its hints and in the delay of
+/// the stop signal.
 fn is_same(deployed: &Value, plain: &Value) -> bool {
     let mut delayed = plain.clone();
     delay_stop_signal(&mut delayed["spec"]);
@@ -131,7 +140,7 @@ pub(crate) fn policy(
             .iter()
             .filter_map(|member| Healthcheck::of(member, workload.kind));
         policy.progress_deadline_seconds = checks
-            .map(|it| it.deadline())
+            .map(|check| check.deadline())
             .fold(policy.progress_deadline_seconds, u32::max);
         let Some(config) = update_config(workload) else {
             continue;
@@ -183,11 +192,11 @@ fn check_health_conditions(
         for (name, _) in service
             .depends_on
             .iter()
-            .filter(|(_, it)| it.condition == Condition::Healthy)
+            .filter(|(_, dependency)| dependency.condition == Condition::Healthy)
         {
             let mut all = workloads
                 .values()
-                .flat_map(|it| it.members.iter().map(|member| (member, it.kind)));
+                .flat_map(|other| other.members.iter().map(|member| (member, other.kind)));
             let Some((other, kind)) = all.find(|(member, _)| member.service.name == *name) else {
                 continue;
             };
@@ -201,7 +210,11 @@ fn check_health_conditions(
                 );
                 cx.refuse(&key, message);
             } else {
-                cx.warn(&key, format!("the HEALTHCHECK of the image is unknown, so it is not waited for; give {name} a healthcheck"));
+                let message = format!(
+                    "the HEALTHCHECK of the image is unknown, so it is not waited for; give \
+                     {name} a healthcheck"
+                );
+                cx.warn(&key, message);
             }
         }
     }
@@ -248,7 +261,8 @@ fn add_workload<'a>(
     let replicas = workload.main.service.replicas();
     let (kind, mut spec) = match workload.kind {
         Kind::Job { retries } => {
-            // An evicted pod is no failure of the program. Only pods that are not restarted in place can have the rule.
+            // An evicted pod is no failure of the program. Only pods that are not restarted in
+            // place can have the rule.
             let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
             let spec = json!({
                 "completions": replicas,
@@ -274,7 +288,7 @@ fn add_workload<'a>(
                 (spec["strategy"], spec["replicas"]) = (strategy, json!(replicas));
                 let too_long = min_ready.filter(|seconds| *seconds >= DEPLOYMENT_DEADLINE);
                 spec["progressDeadlineSeconds"] =
-                    json!(too_long.map(|it| it.saturating_add(DEPLOYMENT_DEADLINE)));
+                    json!(too_long.map(|seconds| seconds.saturating_add(DEPLOYMENT_DEADLINE)));
                 (("apps/v1", "Deployment"), spec)
             }
         }
@@ -337,7 +351,8 @@ fn cron_job(schedule: &Schedule, job: &Value) -> Value {
 /// Returns the `spec` of a StatefulSet, without its pod template.
 fn stateful_set(cx: &mut Context<'_>, workload: &Workload<'_, '_>, template: &Template) -> Value {
     if workload.update_order() == Some("start-first") {
-        let message = "is ignored: each replica stops before its successor gets its anonymous volumes, while the others serve";
+        let message = "is ignored: each replica stops before its successor gets its anonymous \
+                       volumes, while the others serve";
         cx.warn(
             &workload.key().at("deploy").at("update_config").at("order"),
             message,
@@ -363,8 +378,9 @@ fn at_once(parallelism: Option<u64>, starts_first: bool) -> Value {
     }
 }
 
-/// Lets the requests of a replaced pod end. Many programs exit at the stop signal, whatever they are doing, and nodes
-/// learn of the pod's removal only after it. A `pre_stop` hook of the service takes the place of this delay.
+/// Lets the requests of a replaced pod end. Many programs exit at the stop signal, whatever they
+/// are doing, and nodes learn of the pod's removal only after it. A `pre_stop` hook of the service
+/// takes the place of this delay.
 fn delay_stop_signal(pod: &mut Value) {
     for container in pod["containers"].as_array_mut().into_iter().flatten() {
         if container["lifecycle"]["preStop"].is_null() {
@@ -396,7 +412,8 @@ fn depends_on(workload: &Workload<'_, '_>) -> Option<String> {
         .then(|| format_dependencies(labels.iter().map(String::as_str).zip(conditions)))
 }
 
-/// A container without a probe is ready even if it is about to exit. It must not replace a working one that quickly.
+/// A container without a probe is ready even if it is about to exit. It must not replace a working
+/// one that quickly.
 fn min_ready_seconds(workload: &Workload<'_, '_>, template: &Template) -> Option<i32> {
     let lacks_probe = template
         .containers

@@ -1,6 +1,7 @@
 //! Deployments of only some services, and what each deployment keeps of the revision that runs.
 //!
-//! The whole project is always translated, because the objects of a service depend on other services.
+//! The whole project is always translated, because the objects of a service depend on other
+//! services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,8 @@ use crate::workload::joined_service;
 #[derive(Clone, Debug, Default)]
 pub struct Selected(BTreeSet<String>);
 
-/// Returns the value of [`SERVICE_LABEL`] of the service that an entry belongs to. Claims and networks have none.
+/// Returns the value of [`SERVICE_LABEL`] of the service that an entry belongs to. Claims and
+/// networks have none.
 fn service_of(entry: &Value) -> Option<&str> {
     let of_policy = &entry["spec"]["podSelector"]["matchLabels"][SERVICE_LABEL];
     entry["metadata"]["labels"][SERVICE_LABEL]
@@ -59,7 +61,8 @@ fn share_file_versions(entries: &mut [Value], translated: &AppSpec) {
 // === impl Selected ===
 
 impl Selected {
-    /// Selects the named services, those in their pods, and optionally their dependencies. No name selects all.
+    /// Selects the named services, those in their pods, and optionally their dependencies. No name
+    /// selects all.
     pub fn new(project: &Project, names: &[String], with_dependencies: bool) -> Self {
         let mut selected = BTreeSet::new();
         let mut pending: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -77,13 +80,9 @@ impl Selected {
                         .map(|other| other.name.as_str())
                         .chain(joined_service(service)),
                 );
-                pending.extend(
-                    service
-                        .depends_on
-                        .keys()
-                        .map(String::as_str)
-                        .filter(|_| with_dependencies),
-                );
+                if with_dependencies {
+                    pending.extend(service.depends_on.keys().map(String::as_str));
+                }
             }
         }
         Self(selected)
@@ -136,7 +135,9 @@ impl Selected {
             .values()
             .partition(|service| self.has_service(service));
         let names = |services: &[&Service], image: &String| {
-            services.iter().any(|it| it.image.as_ref() == Some(image))
+            services
+                .iter()
+                .any(|service| service.image.as_ref() == Some(image))
         };
         required
             .images
@@ -150,8 +151,9 @@ impl Selected {
                 .services
                 .iter()
                 .filter_map(|name| project.services.get(name));
-            if services.any(|it| {
-                self.has_service(it) || image_of(it).is_some_and(|image| used.contains(&image))
+            if services.any(|service| {
+                self.has_service(service)
+                    || image_of(service).is_some_and(|image| used.contains(&image))
             }) || build.tags.iter().any(|tag| used.contains(tag))
             {
                 used.extend(build.named_contexts.values().cloned());
@@ -211,7 +213,8 @@ impl Selected {
         spec
     }
 
-    /// Returns a service that would go on running although `translated` gives its files to a selected one.
+    /// Returns a service that would go on running although `translated` gives its files to a
+    /// selected one.
     pub fn second_writer(
         &self,
         running: &AppSpec,
@@ -237,7 +240,7 @@ impl Selected {
                     .locations
                     .iter()
                     .filter(is_given_up)
-                    .find(|it| it.is_among(&taken))?;
+                    .find(|location| location.is_among(&taken))?;
                 Some((old.service.to_owned(), location.clone()))
             })
     }
@@ -251,7 +254,8 @@ impl Selected {
         let own = json!(own).to_string();
         let is_taken = |entry: &&Value| {
             let id = ObjectId::of(entry);
-            // The first policy of a network would cut off the published ports of a service that lacks its own.
+            // The first policy of a network would cut off the published ports of a service that
+            // lacks its own.
             let is_new_policy = id.kind == NetworkPolicy::KIND && running.entry(&id).is_none();
             self.has_entry(entry) || is_new_policy || (id.is_claim() && mounts(&own, &id))
         };
@@ -261,7 +265,8 @@ impl Selected {
             .filter(|entry| !self.has_entry(entry));
         let entries = kept.chain(translated.objects.iter().filter(is_taken));
 
-        // Later entries replace earlier ones. The order is that of a translation, so that equal content is equal.
+        // Later entries replace earlier entries. They are sorted as in a translation, so that equal
+        // content is equal.
         let by_id: BTreeMap<_, _> = entries
             .map(|entry| (ObjectId::of(entry), entry))
             .map(|(id, entry)| ((id.kind, id.name), entry))

@@ -11,7 +11,8 @@ use crate::extension::EXTENSION;
 use crate::member::Member;
 use crate::names::{object_name, service_label};
 
-/// Number of retries of a scheduled run with `restart: on-failure`. A run that never ends would prevent all later ones.
+/// Number of retries of a scheduled run with `restart: on-failure`. A run that never ends would
+/// prevent all later ones.
 const SCHEDULED_RETRIES: i32 = 6;
 
 /// The services of one pod template.
@@ -98,7 +99,8 @@ pub(crate) fn plan<'m, 'a>(
         };
         workloads.insert(*name, workload);
     }
-    // The dependencies of main services come first, because those that would close a cycle are left out.
+    // The dependencies of main services come first, because those that would close a cycle are left
+    // out.
     let mut dependents: Vec<&Service> = members.values().map(|member| member.service).collect();
     dependents.sort_by_key(|service| joined_service(service).is_some());
     for service in dependents {
@@ -238,7 +240,9 @@ fn kind(cx: &mut Context<'_>, member: &Member<'_>, restart: Restart, is_shared: 
 
     let is_job = matches!(kind, Kind::Job { .. });
     if is_job && member.schedule.is_none() && (is_shared || !member.hosts.is_empty()) {
-        cx.refuse(&key, "must complete, so it can neither have a host nor share its network; use another service for that");
+        let message = "must complete, so it can neither have a host nor share its network; use \
+                       another service for that";
+        cx.refuse(&key, message);
     }
     if is_job && key.at("deploy").at("update_config").is_set() {
         let message = "does not apply to a task";

@@ -33,7 +33,8 @@ pub struct LifecycleArgs {
     /// Services. Default: all
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
-    /// Leave out the dependencies that `start` includes, and the dependents with `restart: true` that `restart` includes
+    /// Leave out the dependencies that `start` includes, and the dependents with `restart: true`
+    /// that `restart` includes
     #[arg(long)]
     no_deps: bool,
     /// No effect: the command always waits for its result
@@ -113,7 +114,8 @@ pub async fn run(
     }
 }
 
-/// Waits until the stopped workloads are applied, and their pods are gone. The other workloads need not be ready.
+/// Waits until the stopped workloads are applied, and their pods are gone. The other workloads need
+/// not be ready.
 async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App) -> Result<()> {
     let mut stopped = written.spec.workloads()?;
     stopped.retain(|workload| workload.entry["metadata"]["annotations"][STOPPED] == BY_COMMAND);
@@ -127,7 +129,7 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
         .spec
         .objects
         .iter()
-        .filter(|it| is_stopped(it) && ObjectId::of(it).is_cron_job());
+        .filter(|entry| is_stopped(entry) && ObjectId::of(entry).is_cron_job());
     let cron_jobs: Vec<&str> = cron_jobs
         .map(|entry| text(&entry["metadata"]["name"]))
         .collect();
@@ -151,23 +153,26 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
             status
                 .iter()
                 .flat_map(|status| &status.workloads)
-                .any(|it| {
-                    it.service == workload.service
-                        && matches!(it.state, WorkloadState::Ready | WorkloadState::Completed)
+                .any(|reported| {
+                    reported.service == workload.service
+                        && matches!(
+                            reported.state,
+                            WorkloadState::Ready | WorkloadState::Completed
+                        )
                 })
         };
         let remaining = stopped
             .iter()
-            .find(|&it| !is_applied(it) || pods.iter().any(|pod| runs(pod, it)));
-        let mut remaining = remaining.map(|it| it.service);
+            .find(|&workload| !is_applied(workload) || pods.iter().any(|pod| runs(pod, workload)));
+        let mut remaining = remaining.map(|workload| workload.service);
         for &name in &cron_jobs {
             let found = target
                 .client
                 .get_opt::<CronJob>(Some(&target.namespace), name)
                 .await?;
-            remaining = remaining.or(found
-                .filter(|it| it.spec.suspend != Some(true))
-                .map(|_| name));
+            if found.is_some_and(|cron_job| cron_job.spec.suspend != Some(true)) {
+                remaining = remaining.or(Some(name));
+            }
         }
 
         let Some(remaining) = remaining else { break };

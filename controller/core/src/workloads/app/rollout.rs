@@ -27,8 +27,8 @@ use crate::framework::time::add_seconds;
 pub(super) struct Rollout<'a> {
     /// Workloads, each after its dependencies.
     pub workloads: Vec<Progress<'a>>,
-    /// Workloads that are deleted now, because another one takes over their files. Those that the revision has are
-    /// then created again.
+    /// Workloads that are deleted now, because another one takes over their files. Those that the
+    /// revision has are then created again.
     pub replaced: BTreeSet<ObjectId>,
     /// Jobs of other revisions that must end first.
     pub protected: Vec<&'a Job>,
@@ -286,7 +286,7 @@ impl<'a> Rollout<'a> {
         None
     }
 
-    /// Returns whether all objects that are no workloads are those of the revision.
+    /// Returns whether all objects that are no workloads are applied.
     pub fn has_objects(&self) -> bool {
         self.blocker.is_none() && self.object_writes.is_empty()
     }
@@ -330,7 +330,7 @@ impl<'a> Rollout<'a> {
             .or_else(outdated)
     }
 
-    /// Returns the writes of the objects that are no workloads, and those of the workloads.
+    /// Returns the writes of the objects that are no workloads, and the writes of the workloads.
     pub fn take_writes(&mut self) -> (Vec<PlannedWrite>, Vec<PlannedWrite>) {
         (
             std::mem::take(&mut self.object_writes),
@@ -355,7 +355,8 @@ impl Progress<'_> {
         }
     }
 
-    /// Returns whether the revision is not to blame if the workload is unhealthy, and does not need it.
+    /// Returns whether the revision is not to blame if the workload is unhealthy, and does not need
+    /// it.
     pub fn is_excused(&self) -> bool {
         let is_reached = self.status.state != WorkloadState::Waiting;
         self.status.was_unhealthy && is_reached && self.is_applied && !self.is_awaited
@@ -421,16 +422,18 @@ fn carry_over(
     plan: &mut Plan,
 ) -> WorkloadStatus {
     let beginning = view.beginning();
+    let stored = match previous {
+        Some(previous) if beginning.is_none() => previous.clone(),
+        _ => WorkloadStatus::default(),
+    };
     let mut status = WorkloadStatus {
         kind: workload.id.kind.clone(),
         name: workload.id.name.clone(),
         service: workload.service.to_owned(),
-        ..previous
-            .filter(|_| beginning.is_none())
-            .cloned()
-            .unwrap_or_default()
+        ..stored
     };
-    // What fails while a server is stopped may only lack that server. A rollback would start it again.
+    // What fails while a server is stopped may only lack that server. A rollback would start it
+    // again.
     let has_stopped_server = view.spec.stopped_server().is_some();
     // A workload counts as changed if an earlier revision has changed it and has not succeeded.
     if let Some((was_settled, previous)) = beginning.zip(previous)

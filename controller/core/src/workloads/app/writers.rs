@@ -1,5 +1,6 @@
-//! Finds the workloads that must be gone before another one starts, because it takes over their files. Two instances of
-//! a database do not notice each other across containers, and destroy their data.
+//! Finds the workloads that must be gone before another one starts, because it takes over their
+//! files. Two instances of a database do not notice each other across containers, and destroy their
+//! data.
 
 use std::collections::BTreeSet;
 
@@ -24,8 +25,8 @@ pub(super) struct Takeover {
     pub location: Location,
 }
 
-/// Returns the takeovers that have not happened yet, except those by workloads that are meant to overlap with their
-/// predecessors. `workloads` are those of the target revision.
+/// Returns the takeovers that have not happened yet, except those by workloads that are meant to
+/// overlap with their predecessors. `workloads` belong to the target revision.
 pub(super) fn takeovers(view: &View, workloads: &[Workload], runs: &[JobRuns]) -> Vec<Takeover> {
     let mut gained = Vec::new();
     for workload in workloads
@@ -83,7 +84,8 @@ pub(super) fn takeovers(view: &View, workloads: &[Workload], runs: &[JobRuns]) -
     takeovers
 }
 
-/// Returns what the pods of a workload can write to, also those that an update has not replaced yet. A Job has none.
+/// Returns what the pods of a workload can write to, also those that an update has not replaced
+/// yet. A Job has none.
 fn live_locations(view: &View, id: &ObjectId) -> BTreeSet<Location> {
     let Some(object) = cached_workload(view, id) else {
         return BTreeSet::new();
