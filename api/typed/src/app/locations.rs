@@ -60,7 +60,10 @@ impl Location {
         let is_system = SYSTEM_PATHS
             .iter()
             .any(|system| Path::new(path).starts_with(system));
-        (!is_system).then(|| Self::Host(path.to_owned()))
+        if is_system {
+            return None;
+        }
+        Some(Self::Host(path.to_owned()))
     }
 
     /// Returns the claim of the first replica of a StatefulSet, which stands for all replicas.
@@ -84,9 +87,15 @@ impl Location {
     }
 }
 
-/// Returns what the containers of a workload or a pod can write to, each with its `subPath`, by the path in the
-/// container. The claim of the first replica of a StatefulSet stands for those of all.
+/// Returns what the containers of a workload or a pod can write to, each with its `subPath`, by the
+/// path in the container. The claim of the first replica of a StatefulSet stands for the claims of
+/// all replicas.
 pub fn written_mounts(object: &Value) -> BTreeMap<&str, (Location, &str)> {
+    all_written_mounts(object).into_iter().collect()
+}
+
+/// Like [`written_mounts`], but a path occurs once for each container that mounts a volume there.
+fn all_written_mounts(object: &Value) -> Vec<(&str, (Location, &str))> {
     let spec = &object["spec"];
     let pod = &pod_template(object).unwrap_or(object)["spec"];
     let location = |name: &Value| {
@@ -114,11 +123,11 @@ pub fn written_mounts(object: &Value) -> BTreeMap<&str, (Location, &str)> {
     mounts.collect()
 }
 
-/// Returns the locations of [`written_mounts`].
+/// Returns all locations that the containers of a workload or a pod can write to.
 pub fn written_locations(object: &Value) -> BTreeSet<Location> {
-    written_mounts(object)
-        .into_values()
-        .map(|(location, _)| location)
+    all_written_mounts(object)
+        .into_iter()
+        .map(|(_path, (location, _sub_path))| location)
         .collect()
 }
 
@@ -151,7 +160,8 @@ pub fn stops_first(entry: &Value) -> bool {
 // === impl AppSpec ===
 
 impl AppSpec {
-    /// Returns whether a location is a `ReadWriteMany` claim of the App, which is meant to have several writers.
+    /// Returns whether a location is a `ReadWriteMany` claim of the App, which is meant to have
+    /// several writers.
     pub fn is_shared(&self, location: &Location) -> bool {
         let Location::Claim(name) = location else {
             return false;
@@ -160,12 +170,13 @@ impl AppSpec {
         claim.is_some_and(|claim| {
             items(&claim["spec"]["accessModes"])
                 .iter()
-                .any(|it| it == "ReadWriteMany")
+                .any(|mode| mode == "ReadWriteMany")
         })
     }
 
-    /// Gives the strategy `Recreate` to each Deployment without a strategy whose only pod writes files that are not
-    /// [shared](Self::is_shared). Kubernetes' default would run two writers during an update.
+    /// Gives the strategy `Recreate` to each Deployment without a strategy whose only pod writes
+    /// files that are not [shared](Self::is_shared). Kubernetes' default would run two writers
+    /// during an update.
     pub fn recreate_writers(&mut self) {
         let is_sole_writer = |entry: &Value| {
             ObjectId::of(entry).workload_kind() == Some(WorkloadKind::Deployment)
@@ -179,13 +190,10 @@ impl AppSpec {
         };
         let writers: Vec<bool> = self.objects.iter().map(is_sole_writer).collect();
 
-        for (entry, _) in self
-            .objects
-            .iter_mut()
-            .zip(writers)
-            .filter(|(_, is_writer)| *is_writer)
-        {
-            entry["spec"]["strategy"] = json!({"type": "Recreate"});
+        for (entry, is_writer) in self.objects.iter_mut().zip(writers) {
+            if is_writer {
+                entry["spec"]["strategy"] = json!({"type": "Recreate"});
+            }
         }
     }
 }
@@ -215,6 +223,17 @@ mod tests {
         assert!(host("/srv", true).is_empty());
         assert!(host("/etc/localtime", false).is_empty());
         assert!(written_locations(&deployment(json!({"emptyDir": {}}), false)).is_empty());
+    }
+
+    #[test]
+    fn volumes_at_the_same_path_in_two_containers_both_count() {
+        let names = ["a", "b"];
+        let containers =
+            names.map(|name| json!({"volumeMounts": [{"name": name, "mountPath": "/data"}]}));
+        let volumes =
+            names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        let pod = json!({"spec": {"containers": containers, "volumes": volumes}});
+        assert_eq!(written_locations(&pod).len(), 2);
     }
 
     #[test]
