@@ -39,7 +39,7 @@ pub use self::lifecycle::{RESTARTED_AT, RUN, STOPPED, is_stopped, restart, stop}
 pub use self::locations::{Location, overlap, stops_first, written_locations, written_mounts};
 pub use self::objects::{
     ObjectId, WorkloadKind, desired_object, digest, entry_digest, is_headless, job_name,
-    keep_live_fields, owning_app, template_owner,
+    keep_live_fields, owning_app,
 };
 pub use self::provenance::{CHANGED_BY, Commit, PROVENANCE, Provenance};
 pub use self::running::LostRevision;

@@ -1,10 +1,10 @@
-//! Tells the user how to turn backups on, when an App gets its first volume in a cluster without them.
+//! Tells the user how to turn backups on, when an App gets its first volume in a cluster without
+//! them.
 
-use api::json::fields::items;
-use api_typed::app::{App, AppSpec, ObjectId};
+use api_typed::app::{App, AppObjects, AppSpec};
 use api_typed::backup::EXCLUDE;
+use api_typed::object::Object as _;
 use client::Client;
-use serde_json::Value;
 
 use crate::flags::RolloutArgs;
 use crate::output::progress;
@@ -17,29 +17,29 @@ pub async fn print(client: &Client, previous: Option<&App>, written: &App, flags
 
     // A user who may not read the record could not turn backups on either.
     if matches!(admin_commands::backup::is_enabled(client).await, Ok(false)) {
-        let hint = "This cluster has no scheduled backups, so deleted or damaged data cannot be restored. Turn them on with:\n  \
-             orlop backup enable --repository LOCATION";
+        let hint = "This cluster has no scheduled backups, so deleted or damaged data cannot be \
+            restored. Turn them on with:\n  orlop backup enable --repository LOCATION";
         progress(flags, hint);
     }
 }
 
 fn has_volume(spec: &AppSpec) -> bool {
-    let claims = spec
-        .objects
+    // Error ignored: only a hint depends on the result, and the rollout reports an unreadable entry.
+    let Ok(objects) = AppObjects::parse(spec) else {
+        return false;
+    };
+
+    let templates = objects
+        .pod_owners()
         .iter()
-        .filter(|object| ObjectId::of(object).is_claim());
-    let templates = spec
-        .objects
-        .iter()
-        .flat_map(|object| items(&object["spec"]["volumeClaimTemplates"]));
-    claims
-        .chain(templates)
-        .any(|claim: &Value| claim["metadata"]["annotations"][EXCLUDE] != "true")
+        .flat_map(|owner| &owner.claim_templates);
+    let mut claims = objects.claims().iter().chain(templates);
+    claims.any(|claim| claim.annotation(EXCLUDE) != Some("true"))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -51,12 +51,14 @@ mod tests {
                 ..AppSpec::default()
             })
         };
-        let claim = |metadata: Value| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
+        let claim = |metadata: Value| {
+            let kind = "PersistentVolumeClaim";
+            json!({"apiVersion": "v1", "kind": kind, "metadata": metadata})
+        };
         assert!(has(claim(json!({"name": "data"}))));
         assert!(!has(claim(json!({"annotations": {EXCLUDE: "true"}}))));
-        assert!(has(
-            json!({"kind": "StatefulSet", "spec": {"volumeClaimTemplates": [{}]}})
-        ));
+        assert!(has(json!({"apiVersion": "apps/v1", "kind": "StatefulSet",
+                "spec": {"volumeClaimTemplates": [{}]}})));
         assert!(!has(json!({"kind": "Deployment", "spec": {}})));
     }
 }

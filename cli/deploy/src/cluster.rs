@@ -95,7 +95,7 @@ pub async fn list_images(client: &Client, namespace: &str) -> Result<Vec<Image>>
         Err(error)
             if error
                 .downcast_ref()
-                .is_some_and(|it: &ClientError| it.code() == Some(403)) =>
+                .is_some_and(|cause: &ClientError| cause.code() == Some(403)) =>
         {
             Ok(Vec::new())
         }
@@ -110,7 +110,7 @@ impl State {
     pub fn has_generated_variables(&self) -> bool {
         self.variables
             .as_ref()
-            .is_some_and(|it| !it.generated.is_empty())
+            .is_some_and(|variables| !variables.generated.is_empty())
     }
 
     /// Returns the content that runs, for a revision that keeps a part of it.
@@ -192,8 +192,9 @@ impl Target {
         })
     }
 
-    /// Creates the namespace and the key of the hashes, if they are missing. Another deployment may do that first. Sets the
-    /// Pod Security level that the user has confirmed, and renews a preview.
+    /// Creates the namespace and the key of the hashes, if they are missing. Another deployment may
+    /// do that first. Sets the Pod Security level that the user has confirmed, and renews a
+    /// preview.
     pub async fn prepare(&self, state: &mut State, ttl: Option<Duration>) -> Result<()> {
         let named = |name: &str| ObjectMeta {
             name: Some(name.to_owned()),

@@ -36,10 +36,11 @@ const EXAMPLES: &[(&str, &str)] = &[
 
 /// Deploy a directory with a Compose file, manifests or a Dockerfile
 ///
-/// Builds the images whose files have changed, shows the plan, rolls it out as one revision of an App, and prints the
-/// URLs when they answer. A revision that fails is rolled back. The exit status is 0 only if the state of --wait was
-/// reached. Data loss, another project, other files or profiles than last time, files from outside the project, and
-/// access to nodes need a confirmation, or --yes.
+/// Builds the images whose files have changed, shows the plan, rolls it out as one revision of an
+/// App, and prints the URLs when they answer. A revision that fails is rolled back. The exit status
+/// is 0 only if the state of --wait was reached. Data loss, another project, other files or
+/// profiles than last time, files from outside the project, and access to nodes need a
+/// confirmation, or --yes.
 #[derive(Args, Debug)]
 #[command(after_help = examples(EXAMPLES))]
 pub struct DeployArgs {

@@ -1,4 +1,5 @@
-//! `orlop compose`: the commands of Docker Compose. Each is a file in `compose/`, and a line in [`ComposeCommand`].
+//! `orlop compose`: the commands of Docker Compose. Each is a file in `compose/`, and a line in
+//! [`ComposeCommand`].
 
 mod config;
 mod convert;
@@ -25,7 +26,8 @@ use crate::project::ProjectArgs;
 
 /// Run a Compose project in the cluster, with the commands of Docker Compose
 #[derive(Args, Debug)]
-// `down -v` and `run --user` are Docker's flags, so the options with these names must precede the command.
+// `down -v` and `run --user` are Docker's flags, so the options with these names must precede the
+// command.
 #[command(mut_arg("verbosity", |flag| flag.global(false)), mut_arg("user", |flag| flag.global(false)))]
 pub struct ComposeArgs {
     // As in Docker, these flags precede the command: `logs -f` and `run -p` mean something else.
@@ -41,7 +43,8 @@ pub struct ComposeArgs {
 enum ComposeCommand {
     Up(Box<up::UpArgs>),
     Down(down::DownArgs),
-    /// Replace the pods of services, and run one-shot services again. Changes of the files are not applied
+    /// Replace the pods of services, and run one-shot services again. Changes of the files are not
+    /// applied
     Restart(lifecycle::LifecycleArgs),
     /// Stop services until `start`, `restart` or `up`. Their volumes are kept
     Stop(lifecycle::LifecycleArgs),

@@ -1,4 +1,5 @@
-//! Result and required images of a deployment, for Compose projects, Dockerfiles and manifests alike.
+//! Result and required images of a deployment, for Compose projects, Dockerfiles and manifests
+//! alike.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,8 @@ pub struct Deployment<'a> {
     pub record: Record,
     /// Commit and Builds that a revision gets.
     pub provenance: Provenance,
-    /// Directory whose files the project may read without a confirmation. Empty for commands that read no files.
+    /// Directory whose files the project may read without a confirmation. Empty for commands that
+    /// read no files.
     pub directory: String,
     /// What the plan shows besides the objects. `None` for commands that deploy no files.
     pub review: Option<Review<'a>>,
@@ -43,7 +45,8 @@ pub struct Deployment<'a> {
 pub struct Review<'a> {
     /// Context and server.
     pub cluster: Cluster,
-    /// How the origin of the project differs from that of the last deployment, if the user must confirm it.
+    /// How the origin of the project has changed since the last deployment, if the user must
+    /// confirm it.
     pub origin_change: Option<String>,
     /// Causes that the user has confirmed, also for earlier deployments of `--watch`.
     pub confirmed: &'a RefCell<BTreeSet<String>>,
@@ -73,7 +76,7 @@ fn placeholder(name: ImageName, outline: &Outline) -> Image {
         .digest
         .clone()
         .unwrap_or_else(|| Digest::from_hash([0; 32]));
-    // Without EXPOSE in the Dockerfile, the ports are those of the base image, and so unknown.
+    // Without EXPOSE in the Dockerfile, the ports come from the base image, and so are unknown.
     let config = outline
         .config
         .as_ref()
@@ -137,7 +140,8 @@ impl<'a> Deployment<'a> {
 // === impl Draft ===
 
 impl Draft {
-    /// Adds the variables of the deployment. An App that has none gets their Secret only together with another change.
+    /// Adds the variables of the deployment. An App that has none gets their Secret only together
+    /// with another change.
     pub fn with_variables(mut self, app: &str, state: &State) -> Self {
         let Some(variables) = &state.variables else {
             return self;
@@ -165,7 +169,7 @@ impl Draft {
             _ => state.known_running()?,
         };
 
-        if let Some((service, location)) = selected.second_writer(running, &self.spec) {
+        if let Some((service, location)) = selected.second_writer(running, &self.spec)? {
             bail!(
                 "{service} would go on writing to {location}, which passes to another service; deploy all services"
             );
@@ -266,7 +270,8 @@ impl Images {
             );
         }
 
-        // An image that is not stored yet is expected to keep its VOLUMEs. Otherwise their data would count as lost.
+        // An image that is not stored yet is expected to keep its VOLUMEs. Otherwise their data
+        // would count as lost.
         let unknown = Digest::from_hash([0; 32]);
         for (reference, image) in &mut images {
             if (image.config.is_none() || image.reference.ends_with(unknown.as_str()))
@@ -284,7 +289,8 @@ impl Images {
         images
     }
 
-    /// Creates the namespace, builds and fetches what is missing, and returns all images by their references.
+    /// Creates the namespace, builds and fetches what is missing, and returns all images by their
+    /// references.
     pub async fn store(
         mut self,
         deployment: &mut Deployment<'_>,

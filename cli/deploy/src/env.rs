@@ -37,16 +37,18 @@ const EXAMPLES: &[(&str, &str)] = &[
 
 /// List, set and remove the variables that the cluster has for an App
 ///
-/// They act as lines of the project's .env, and win over that file and the shell. A change is a revision, which
-/// replaces the services whose environment changes. If that revision fails, the previous values
-/// return. The failure of a later release does not undo the change.
+/// They act as lines of the project's .env, and win over that file and the shell. A change is a
+/// revision, which replaces the services whose environment changes. If that revision fails, the
+/// previous values return. The failure of a later release does not undo the change.
 #[derive(Args, Debug)]
 #[command(after_help = examples(EXAMPLES))]
 pub struct EnvArgs {
-    /// Name of the project, which is that of its App and its namespace. Default: that of the current directory
+    /// Name of the project, which also names its App and its namespace. Default: the project in the
+    /// current directory
     #[arg(short = 'p', long = "project-name", value_name = "NAME", global = true)]
     project: Option<String>,
-    /// Only store a change for the next `orlop deploy`. Needed for variables in commands, images or ports
+    /// Only store a change for the next `orlop deploy`. Needed for variables in commands, images or
+    /// ports
     #[arg(long, global = true)]
     stage: bool,
     /// Ask for no confirmation, also if a service loses data

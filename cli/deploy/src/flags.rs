@@ -14,11 +14,12 @@ use kubectl::rollout::ConsentArgs;
 /// Flags for the hosts of an application.
 #[derive(Args, Clone, Debug, Default)]
 pub struct HostArgs {
-    /// Hostname under which the gateway serves a service, with a certificate if the name is public; can be repeated.
-    /// Later deployments keep the hosts, until --host or --no-host is given
+    /// Hostname under which the gateway serves a service, with a certificate if the name is public;
+    /// can be repeated. Later deployments keep the hosts, until --host or --no-host is given
     #[arg(long = "host", value_name = "[SERVICE[:PORT]=]HOST", value_parser = check_host)]
     pub hosts: Vec<String>,
-    /// ACME issuer of the certificates, such as letsencrypt-staging, or `none` for plain HTTP. Later deployments keep it
+    /// ACME issuer of the certificates, such as letsencrypt-staging, or `none` for plain HTTP.
+    /// Later deployments keep it
     #[arg(long, value_name = "NAME")]
     pub issuer: Option<String>,
 }
@@ -59,16 +60,19 @@ pub struct RolloutArgs {
     #[arg(long, value_name = "STATE", default_value = "succeeded", default_missing_value = "succeeded",
         num_args = 0..=1, require_equals = true)]
     pub wait: Wait,
-    /// Stop after this time, such as 10m, with exit status 1; a rollout that has begun goes on. 0 sets no limit
+    /// Stop after this time, such as 10m, with exit status 1; a rollout that has begun goes on. 0
+    /// sets no limit
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration, conflicts_with = "watch")]
     pub timeout: Duration,
-    /// How long to wait for addresses, certificates and the first response of each host. 0 does not check them
+    /// How long to wait for addresses, certificates and the first response of each host. 0 does not
+    /// check them
     #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = parse_duration)]
     pub url_timeout: Duration,
     /// Deploy again whenever a file is saved, until Ctrl+C
     #[arg(short, long, conflicts_with_all = ["wait", "output"])]
     pub watch: bool,
-    /// Make the new namespace a preview, which is deleted with all its data this long after its last deployment, such as 72h
+    /// Make the new namespace a preview, which is deleted with all its data this long after its
+    /// last deployment, such as 72h
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub ttl: Option<Duration>,
     /// Description of the revision in `orlop rollout history`. Default: "orlop deploy by USER"

@@ -28,7 +28,8 @@ const WATCH_TIME: Duration = Duration::from_secs(20);
 const MAX_OUTAGE: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits for the revision of `app` as `--wait` asks. Fails unless it has come so far, and its URLs answer.
+/// Waits for the revision of `app` as `--wait` asks. Fails unless it has come so far, and its URLs
+/// answer.
 pub async fn until_done(target: &Target, app: &App, flags: &RolloutArgs) -> Result<()> {
     if flags.wait == Wait::None {
         let argument = target.argument();
@@ -135,7 +136,8 @@ async fn conclude(
     let unanswered = "but the application is not reachable, as reported above";
     match stage {
         Stage::Observing(number) if are_reachable => print_result(&format!(
-            "app/{name}: revision {number} is ready, and still observed; `orlop rollout status {argument}` has the result"
+            "app/{name}: revision {number} is ready, and still observed; `orlop rollout status \
+             {argument}` has the result"
         )),
         Stage::Succeeded(number, warning) => {
             warning

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::component::pod_security::policy::SecurityLevel;
-use api_typed::app::{APP_LABEL, SERVICE_LABEL, template_owner};
+use api_typed::app::{APP_LABEL, AppObjects};
 use api_typed::object::{Object as _, TypedObject};
 use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
 use builder_core::BuildOptions;
@@ -52,7 +52,8 @@ pub async fn draft(
     };
     selected.restrict(project, &mut required);
 
-    // Variables from a file can be part of the URL of a context or of the name of an image, which are requested next.
+    // Variables from a file can be part of the URL of a context or of the name of an image, which
+    // are requested next.
     access::confirm(deployment, &[]).await?;
     required
         .files
@@ -166,12 +167,14 @@ async fn confirm_access(
     draft: &Draft,
     service: Option<&str>,
 ) -> Result<()> {
-    let mut objects = draft.spec.objects.clone();
-    if let Some(label) = service.map(service_label) {
-        objects.retain(|it| {
-            template_owner(it)["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == label
-        });
-    }
+    let objects = match service {
+        Some(service) => {
+            let parsed = AppObjects::parse(&draft.spec)?;
+            let owner = parsed.pod_owner(&service_label(service));
+            Vec::from_iter(owner.map(|owner| owner.entry.clone()))
+        }
+        None => draft.spec.objects.clone(),
+    };
     access::confirm(deployment, &objects).await
 }
 
@@ -185,7 +188,7 @@ fn scaled(project: &Project, scale: &[(String, u32)]) -> Result<Project> {
         let is_global = service
             .deploy
             .as_ref()
-            .is_some_and(|it| it.mode.as_deref() == Some("global"));
+            .is_some_and(|deploy| deploy.mode.as_deref() == Some("global"));
         let is_joined = service
             .network_mode
             .as_ref()
@@ -217,7 +220,7 @@ pub fn refusal(refused: Refused) -> anyhow::Error {
     let lines = refused
         .refusals
         .iter()
-        .map(|it| kubectl::error::Error::Message(it.to_string()));
+        .map(|refusal| kubectl::error::Error::Message(refusal.to_string()));
     anyhow!(kubectl::error::Error::Many(lines.collect()))
 }
 
@@ -241,7 +244,8 @@ pub fn local_path(path: &Path) -> Result<LocalPath> {
     }
 }
 
-/// Returns the directory of a context, after a checkout if it is a Git repository. A local one is watched.
+/// Returns the directory of a context, after a checkout if it is a Git repository. A local one is
+/// watched.
 async fn open_context(
     watcher: &Watcher,
     contexts: &mut Contexts,
@@ -384,8 +388,8 @@ async fn read_cluster(deployment: &Deployment<'_>, required: &Requirements) -> R
         keys(target, &required.external_secrets, secret_keys),
         keys(target, &required.external_config_maps, config_keys),
     )?;
-    let is_own = |it: &Ingress| {
-        it.namespace() == target.namespace && it.label(APP_LABEL) == Some(&target.name)
+    let is_own = |ingress: &Ingress| {
+        ingress.namespace() == target.namespace && ingress.label(APP_LABEL) == Some(&target.name)
     };
     Ok(Cluster {
         previous: state

@@ -2,11 +2,12 @@
 //! (docs/adr/092-volume-transfers.md).
 //!
 //! Everything that can be checked or prepared happens while the containers run. Then they are
-//! stopped, which is the only change under Docker. All claims stay locked until all have their data.
+//! stopped, which is the only change under Docker. All claims stay locked until all have their
+//! data.
 //!
 //! The *fingerprint* changes whenever a container is started or created. Each claim records the
-//! fingerprint of its data. So a repetition skips the claims that are current, fills the claims that
-//! it still has locked, and refuses to touch any other claim with a volume.
+//! fingerprint of its data. So a repetition skips the claims that are current, fills the claims
+//! that it still has locked, and refuses to touch any other claim with a volume.
 
 mod engine;
 mod images;

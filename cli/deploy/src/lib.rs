@@ -1,4 +1,5 @@
-//! Commands that deploy a folder as an App: `orlop deploy` and `orlop compose` (docs/adr/056-compose.md).
+//! Commands that deploy a folder as an App: `orlop deploy` and `orlop compose`
+//! (docs/adr/056-compose.md).
 //!
 //! They are clients of the API, and build for any operating system.
 

@@ -24,7 +24,8 @@ use serde_json::{Value, json};
 pub const BASELINE: &str = "baseline";
 /// Label of a namespace with the level that it enforces.
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
-/// Annotation of a namespace with the level that a deployment has set. Another level is an administrator's choice.
+/// Annotation of a namespace with the level that a deployment has set. Another level is an
+/// administrator's choice.
 const SET_LEVEL: &str = "app.orlop.dev/pod-security";
 
 /// Pod Security of a namespace.
@@ -69,12 +70,13 @@ pub fn advice(namespace: &str) -> String {
     )
 }
 
-/// Returns a line for each Role and RoleBinding with which a pod may be able to change the level of its own namespace.
+/// Returns a line for each Role and RoleBinding with which a pod may be able to change the level of
+/// its own namespace.
 pub fn level_grants(objects: &[Value]) -> BTreeSet<String> {
     let has = |list: &Value, names: &[&str]| {
         items(list)
             .iter()
-            .any(|it| names.iter().any(|name| it == *name))
+            .any(|item| names.iter().any(|name| item == *name))
     };
     let allows_change = |rule: &Value| {
         has(
@@ -104,7 +106,7 @@ pub fn level_grants(objects: &[Value]) -> BTreeSet<String> {
 // === impl PodSecurity ===
 
 impl PodSecurity {
-    /// That of a namespace which the deployment creates.
+    /// Pod Security of a namespace which the deployment creates.
     pub const NEW: Self = Self {
         enforced: LevelVersion {
             level: SecurityLevel::Baseline,
@@ -113,14 +115,15 @@ impl PodSecurity {
         is_managed: true,
         must_raise: false,
     };
-    /// That of a namespace which the user may not read. The server may refuse pods that the user has confirmed.
+    /// Pod Security of a namespace which the user may not read. The server may refuse pods that the
+    /// user has confirmed.
     pub const UNKNOWN: Self = Self {
         enforced: PRIVILEGED_LATEST,
         is_managed: false,
         must_raise: false,
     };
 
-    /// Returns that of an existing namespace.
+    /// Returns the Pod Security of an existing namespace.
     pub fn of(namespace: &Namespace) -> Self {
         let (policy, _) = NamespacePolicy::of(&json!(namespace));
         let enforced = policy.enforce;
@@ -134,7 +137,8 @@ impl PodSecurity {
         }
     }
 
-    /// Returns a line for each violation of `baseline` in the objects, and for each path of a node that they mount.
+    /// Returns a line for each violation of `baseline` in the objects, and for each path of a node
+    /// that they mount.
     pub fn needs(&self, objects: &[Value]) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
         let baseline = LevelVersion {
@@ -150,10 +154,11 @@ impl PodSecurity {
                 .into_iter()
                 .map(|violation| details(&[violation]));
 
-            // A violation has only the name of a volume, which can stay the same when its path changes.
+            // A violation has only the name of a volume, which can stay the same when its path
+            // changes.
             let paths = items(&pod["spec"]["volumes"])
                 .iter()
-                .filter_map(|it| it["hostPath"]["path"].as_str());
+                .filter_map(|volume| volume["hostPath"]["path"].as_str());
             let needs = violated.chain(paths.map(|path| format!("the path {path} of the node")));
             lines.extend(needs.map(|need| {
                 format!("{id} needs more than the Pod Security level baseline: {need}")

@@ -148,7 +148,8 @@ impl Command<'_> {
 
         // Read the current state, and apply the flags to its record.
         let state = target.state().await?;
-        // A namespace from the project's name is usually production, also before its first deployment.
+        // A namespace from the project's name is usually production, also before its first
+        // deployment.
         let may_expire = session.namespace_given && (state.is_preview || !state.has_namespace);
         let is_allowed = may_expire || flags.ttl.is_none();
         let advice = "leave out --ttl, or name one that does not exist yet with -n";
@@ -183,16 +184,16 @@ impl Command<'_> {
                 deployment
                     .review
                     .as_ref()
-                    .and_then(|it| it.origin_change.clone()),
+                    .and_then(|review| review.origin_change.clone()),
             );
 
-            // Text helps to understand a refusal. A program must not get a plan that the server refuses.
+            // Text helps to understand a refusal. A program must not get a plan that the server
+            // refuses.
             if !flags.plan_output.is_json() {
                 let lines = plan::lines(&deployment.target.argument(), &change, &plan);
-                plan.header()
-                    .iter()
-                    .chain(&lines)
-                    .for_each(|line| print_result(line));
+                for line in plan.header().iter().chain(&lines) {
+                    print_result(line);
+                }
             }
             revision::dry_run(&deployment, &change, &session.namespace).await?;
             if flags.plan_output.is_json() {
@@ -282,7 +283,8 @@ impl Command<'_> {
         });
     }
 
-    /// Returns the flags that select the App and its cluster, as they were given, without credentials.
+    /// Returns the flags that select the App and its cluster, as they were given, without
+    /// credentials.
     fn target_flags(&self) -> String {
         let GlobalArgs {
             namespace,
@@ -310,7 +312,8 @@ impl Command<'_> {
     async fn follow(&self, target: &Target, app: &App) -> Result<()> {
         follow::until_done(target, app, self.flags).await?;
 
-        // After a failure, staged variables stay for the next attempt. So they do while other services lack them.
+        // After a failure, staged variables stay for the next attempt. So they do while other
+        // services lack them.
         if self.flags.up.services.is_empty() {
             variables::store_copy(target).await
         } else {

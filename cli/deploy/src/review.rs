@@ -1,6 +1,7 @@
 //! Shows the plan of a deployment, and lets the user confirm what is harmful or unusual in it.
 
 use anyhow::{Context as _, Result, anyhow};
+use api_typed::app::AppObjects;
 use command_plan::{Action, Plan};
 use compose_core::{Change, Current};
 use k8s_openapi::api::core::v1::Node;
@@ -63,10 +64,14 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
                 .extend(snapshot_remarks(&current, spec, jiff::Timestamp::now())?);
         }
 
-        let remarks = change
-            .spec()
-            .map(|spec| compose_core::replica_remarks(&current.applied, spec));
-        if let Some(remarks) = remarks.filter(|it| !it.is_empty()) {
+        let remarks = match change.spec() {
+            Some(spec) => compose_core::replica_remarks(
+                &AppObjects::parse(&current.applied)?,
+                &AppObjects::parse(spec)?,
+            ),
+            None => Vec::new(),
+        };
+        if !remarks.is_empty() {
             let nodes = cluster::list::<Node>(&target.client, None).await?;
             if nodes.is_none_or(|nodes| nodes.len() > 1) {
                 plan.warnings.extend(remarks);
@@ -76,7 +81,8 @@ pub async fn compare(deployment: &Deployment<'_>, draft: &Draft) -> Result<(Chan
     Ok((change, plan))
 }
 
-/// Names the cluster and the files from outside, and gets the confirmations that the predicted draft needs.
+/// Names the cluster and the files from outside, and gets the confirmations that the predicted
+/// draft needs.
 pub async fn before_changes(deployment: &Deployment<'_>, draft: &Draft) -> Result<()> {
     if deployment.review.is_none() || deployment.flags.dry_run {
         return Ok(());
@@ -89,7 +95,8 @@ pub async fn before_changes(deployment: &Deployment<'_>, draft: &Draft) -> Resul
     confirm_plan(deployment, &change, &plan).await.map(drop)
 }
 
-/// Returns the change for the final draft, once the user has confirmed all that it does to the App as it is now.
+/// Returns the change for the final draft, once the user has confirmed all that it does to the App
+/// as it is now.
 pub async fn before_write(deployment: &mut Deployment<'_>, draft: &Draft) -> Result<Change> {
     loop {
         // During a build or a question, a rollback can change what runs.
@@ -109,7 +116,8 @@ fn show(deployment: &Deployment<'_>, change: &Change, plan: &Plan) {
         .for_each(|line| progress(deployment.flags, line));
 }
 
-/// Gets a confirmation for what the user has not confirmed yet. Returns whether there was any such cause.
+/// Gets a confirmation for what the user has not confirmed yet. Returns whether there was any such
+/// cause.
 async fn confirm_plan(deployment: &Deployment<'_>, change: &Change, plan: &Plan) -> Result<bool> {
     let Some(Review {
         origin_change,

@@ -18,8 +18,8 @@ use crate::cluster::Target;
 use crate::draft::Deployment;
 use crate::record;
 
-/// Returns the change that gives an App the content of `spec`. `stop_jobs` is no part of the content: it makes a revision
-/// by itself only while the last one may be waiting for a Job.
+/// Returns the change that gives an App the content of `spec`. `stop_jobs` is no part of the
+/// content: it makes a revision by itself only while the last one may be waiting for a Job.
 pub fn change(app: Option<&App>, spec: AppSpec, stop_jobs: bool) -> Change {
     let could_stop_jobs = app.is_some_and(|app| app.spec.stop_jobs);
     match (
@@ -44,7 +44,8 @@ pub fn change(app: Option<&App>, spec: AppSpec, stop_jobs: bool) -> Change {
     }
 }
 
-/// Reads the App again. Fails if someone else has given it other content than `spec` since the deployment began.
+/// Reads the App again. Fails if someone else has given it other content than `spec` since the
+/// deployment began.
 pub async fn read_again(deployment: &mut Deployment<'_>, spec: &AppSpec) -> Result<()> {
     let Deployment { target, state, .. } = deployment;
     let app = target
@@ -120,7 +121,8 @@ fn conflict(target: &Target) -> anyhow::Error {
     )
 }
 
-/// Returns the App if it has the change although the request has failed, and otherwise the cause of the failure.
+/// Returns the App if it has the change although the request has failed, and otherwise the cause of
+/// the failure.
 async fn resolve_failure(
     deployment: &Deployment<'_>,
     change: &Change,
@@ -152,7 +154,8 @@ pub async fn check(deployment: &Deployment<'_>, change: &Change) -> Result<()> {
     }
 }
 
-/// Lets the server check a change. If the App's namespace does not exist, it does so in the namespace `substitute`.
+/// Lets the server check a change. If the App's namespace does not exist, it does so in the
+/// namespace `substitute`.
 pub async fn dry_run(deployment: &Deployment<'_>, change: &Change, substitute: &str) -> Result<()> {
     let Deployment { target, state, .. } = deployment;
     let Some(spec) = change.spec() else {
@@ -268,7 +271,8 @@ async fn send(
         .await
 }
 
-/// Returns the JSON patch for a change. It fails if `spec` has changed since `app` was read, but not if the status has.
+/// Returns the JSON patch for a change. It fails if `spec` has changed since `app` was read, but
+/// not if the status has.
 fn operations(app: &App, change: &Change, annotations: Vec<(&str, String)>) -> Value {
     let mut operations = vec![
         json!({"op": "test", "path": "/metadata/uid", "value": app.uid()}),

@@ -1,4 +1,5 @@
-//! Loads a project with the variables that the cluster has for it, and writes those that are in no revision.
+//! Loads a project with the variables that the cluster has for it, and writes those that are in no
+//! revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,7 +23,8 @@ use crate::draft::Deployment;
 use crate::project::{Disk, print_warnings};
 use crate::watch::Root;
 
-/// Loads a project with `load`, prints its warnings, and adds the variables of the next revision to the state.
+/// Loads a project with `load`, prints its warnings, and adds the variables of the next revision to
+/// the state.
 pub async fn load(
     deployment: &mut Deployment<'_>,
     mut options: Options,
@@ -50,7 +52,8 @@ pub async fn load(
     let running = state.running_variables.clone().unwrap_or_default();
     let names = compose_model::generated_variables(&options, &Disk(&|_| ()));
 
-    // Data may depend on a generated password, and the next deployment from another shell would change it back.
+    // Data may depend on a generated password, and the next deployment from another shell would
+    // change it back.
     for (name, kept) in stored
         .generated
         .iter()
@@ -227,7 +230,8 @@ pub async fn write(
     })
 }
 
-/// Records the generated values of the next revision. A pod can write them into a volume also if that revision fails.
+/// Records the generated values of the next revision. A pod can write them into a volume also if
+/// that revision fails.
 pub async fn store_generated(target: &Target, state: &State) -> Result<()> {
     let Some(next) = state
         .variables
@@ -247,7 +251,8 @@ pub async fn store_generated(target: &Target, state: &State) -> Result<()> {
     write(target, &stored, &Changes::new(), false).await
 }
 
-/// Copies the variables that run, for the time without the App, and removes the staged changes that they have.
+/// Copies the variables that run, for the time without the App, and removes the staged changes that
+/// they have.
 pub async fn store_copy(target: &Target) -> Result<()> {
     let Some(app) = target.app().await? else {
         return Ok(());

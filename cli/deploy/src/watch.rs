@@ -1,7 +1,7 @@
 //! Waits until a file of the application changes.
 //!
-//! Only a comparison of sizes and times decides that. On Linux, inotify says when to compare; elsewhere, and for network
-//! file systems, which send no events, a timer does.
+//! Only a comparison of sizes and times decides that. On Linux, inotify says when to compare;
+//! elsewhere, and for network file systems, which send no events, a timer does.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,8 @@ use std::time::{Duration, Instant, SystemTime};
 use dockerfile_core::IgnoreRules;
 use image_commands::build::Dockerfile;
 
-/// Temporary files of Vim, Emacs, JetBrains IDEs, GNOME, Kate and macOS, as patterns of `.dockerignore`.
+/// Temporary files of Vim, Emacs, JetBrains IDEs, GNOME, Kate and macOS, as patterns of
+/// `.dockerignore`.
 pub const EDITOR_FILES: [&str; 10] = [
     "**/.*.sw[a-px]",
     "**/4913",
@@ -83,10 +84,13 @@ fn add(snapshot: &mut Snapshot, path: &Path, metadata: &Metadata) {
 // === impl Root ===
 
 impl Root {
-    /// Returns whether the name of a file is that of a manifest.
+    /// Returns whether a file has the extension of a manifest.
     pub fn is_manifest(path: &Path) -> bool {
-        path.extension()
-            .is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|it| extension == *it))
+        path.extension().is_some_and(|extension| {
+            ["yaml", "yml", "json"]
+                .iter()
+                .any(|known| extension == *known)
+        })
     }
 
     fn path(&self) -> &PathBuf {
@@ -178,7 +182,8 @@ impl Watcher {
 
     /// Returns the watcher for a command whose flags name these paths.
     pub fn with_named<'a>(mut self, paths: impl Iterator<Item = &'a PathBuf>) -> Self {
-        // The last component is not resolved: a link in the project must not stand for the user's word.
+        // The last component is not resolved: a link in the project must not stand for the user's
+        // word.
         let resolved = paths.filter_map(|path| {
             // Error ignored: a path that cannot be resolved needs a confirmation.
             let path = std::path::absolute(path).ok()?;
@@ -204,9 +209,9 @@ impl Watcher {
     pub fn track_build(&self, context: &Path, dockerfile: Option<&Path>) {
         // These two count also if they are ignored.
         self.track(Root::File(context.join(".dockerignore")));
-        dockerfile
-            .into_iter()
-            .for_each(|path| self.track(Root::File(path.to_owned())));
+        if let Some(path) = dockerfile {
+            self.track(Root::File(path.to_owned()));
+        }
         self.track(Root::Context(
             context.to_owned(),
             dockerfile.map(Path::to_owned),
@@ -220,7 +225,8 @@ impl Watcher {
 
     /// Returns the real paths of what the current deployment has tracked outside of a directory.
     pub fn used_outside(&self, directory: &str) -> Vec<String> {
-        // Error ignored: what does not exist is not taken, and the deployment reports what it cannot read.
+        // Error ignored: what does not exist is not taken, and the deployment reports what it
+        // cannot read.
         let real = |path: &Path| path.canonicalize().ok();
         let project = real(Path::new(directory));
         let mut paths: BTreeSet<PathBuf> = self
@@ -257,7 +263,8 @@ impl Watcher {
         self.snapshots.borrow().is_empty()
     }
 
-    /// Waits until files differ from when they were tracked or this function last returned. Returns one of them.
+    /// Waits until files differ from when they were tracked or this function last returned. Returns
+    /// one of them.
     pub async fn changed(&self) -> PathBuf {
         let Some(notifier) = &self.notifier else {
             return std::future::pending().await;

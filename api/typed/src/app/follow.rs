@@ -1,4 +1,5 @@
-//! Tags that an App follows, and the revisions for their newer images (docs/adr/080-following-a-tag.md).
+//! Tags that an App follows, and the revisions for their newer images
+//! (docs/adr/080-following-a-tag.md).
 
 use std::collections::BTreeMap;
 
@@ -86,7 +87,8 @@ impl App {
         states
     }
 
-    /// Returns the phase of the revision that `spec` describes, unless the controller has not seen it yet.
+    /// Returns the phase of the revision that `spec` describes, unless the controller has not seen
+    /// it yet.
     fn current_phase(&self) -> Option<Phase> {
         let generation = self.metadata.generation.unwrap_or(0);
         let status = self
@@ -104,7 +106,8 @@ impl App {
         ) && !self.is_terminating()
     }
 
-    /// Returns whether `spec` has a newer image that no user has asked for, and that was rolled back completely.
+    /// Returns whether `spec` has a newer image that no user has asked for, and that was rolled
+    /// back completely.
     pub fn has_rejected_image(&self) -> bool {
         let is_complete = self
             .status
@@ -114,39 +117,43 @@ impl App {
         self.current_phase() == Some(Phase::RolledBack) && is_complete && is_automatic
     }
 
-    /// Returns whether a newer image may become a revision now. That would replace the failed revision of a user, and
-    /// nothing could be observed while a service is stopped.
+    /// Returns whether a newer image may become a revision now. That would replace the failed
+    /// revision of a user, and nothing could be observed while a service is stopped.
     pub fn accepts_newer_image(&self) -> bool {
         let mut conditions = self.status.iter().flat_map(|status| &status.conditions);
-        let is_ready = conditions.any(|it| it.type_ == super::READY && it.status == "True");
-        (self.current_phase() == Some(Phase::Succeeded) && is_ready || self.has_rejected_image())
-            && self.spec.stopped_server().is_none()
+        let is_ready = conditions
+            .any(|condition| condition.type_ == super::READY && condition.status == "True");
+        let has_succeeded = self.current_phase() == Some(Phase::Succeeded) && is_ready;
+        (has_succeeded || self.has_rejected_image()) && self.spec.stopped_server().is_none()
     }
 
-    /// Returns the revision that runs, with `image` for the tag `reference`. `None` if it may not be deployed
-    /// automatically. `stored` are the ControllerRevisions of the App.
+    /// Returns the revision that runs, with `image` for the tag `reference`. `None` if it may not
+    /// be deployed automatically. `stored` are the ControllerRevisions of the App.
     pub fn with_newer_image(
         &self,
         reference: &str,
         image: &str,
         stored: &[ControllerRevision],
     ) -> Option<AppSpec> {
-        let status = self
-            .status
-            .as_ref()
-            .filter(|_| self.accepts_newer_image())?;
-        let named = |name: &str| stored.iter().find(|it| it.name() == name);
-        // Error ignored: without the content of what runs, nothing is deployed, and the notice stays.
+        if !self.accepts_newer_image() {
+            return None;
+        }
+
+        let status = self.status.as_ref()?;
+        let named = |name: &str| stored.iter().find(|revision| revision.name() == name);
+        // Error ignored: without the content of what runs, nothing is deployed, and the notice
+        // stays.
         let running = self.target_spec(status, &named).ok()?;
+
         let mut spec = AppSpec {
             rollback_to: None,
             stop_jobs: false,
             ..running
         };
-        let earlier = spec
-            .images
-            .insert(reference.to_owned(), image.to_owned())
-            .filter(|it| it != image)?;
+        let earlier = spec.images.insert(reference.to_owned(), image.to_owned())?;
+        if earlier == image {
+            return None;
+        }
 
         for entry in &mut spec.objects {
             if replace_image(entry, &earlier, image) {
@@ -164,9 +171,11 @@ impl App {
 fn replace_image(value: &mut Value, earlier: &str, image: &str) -> bool {
     let mut is_replaced = false;
     match value {
-        Value::Array(items) => items
-            .iter_mut()
-            .for_each(|item| is_replaced |= replace_image(item, earlier, image)),
+        Value::Array(items) => {
+            for item in items {
+                is_replaced |= replace_image(item, earlier, image);
+            }
+        }
         Value::Object(fields) => {
             for (name, field) in fields {
                 if ["image", "reference"].contains(&name.as_str())
@@ -202,7 +211,9 @@ mod tests {
         let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let status = json!({"targetRevision": 1, "revisions": [revision], "conditions": [ready]});
-        serde_json::from_value(json!({"metadata": {"name": "shop", "annotations": {CHANGED_BY: author}}, "spec": spec, "status": status})).unwrap()
+        let metadata = json!({"name": "shop", "annotations": {CHANGED_BY: author}});
+        let app = json!({"metadata": metadata, "spec": spec, "status": status});
+        serde_json::from_value(app).unwrap()
     }
 
     #[test]

@@ -7,9 +7,10 @@ use api::json::fields::object_in;
 use serde_json::{Map, Value, json};
 
 use super::objects::{ObjectId, WorkloadKind};
-use super::{APPLIED_REPLICAS, AppSpec};
+use super::{APPLIED_REPLICAS, AppSpec, pod_template, pod_template_mut};
 
-/// Annotation of a workload that has no pods, or of a Job that does not run. The value is the cause.
+/// Annotation of a workload that has no pods, or of a Job that does not run. The value is the
+/// cause.
 pub const STOPPED: &str = "app.orlop.dev/stopped";
 /// Annotation of a pod template: the time of the last restart of its workload.
 pub const RESTARTED_AT: &str = "app.orlop.dev/restarted-at";
@@ -61,13 +62,17 @@ pub(super) fn remove_pods(object: &mut Map<String, Value>, kind: WorkloadKind) {
 pub(super) fn suspend(object: &mut Map<String, Value>) {
     let spec = object_in(object, "spec");
     spec.insert("suspend".into(), true.into());
-    // No date matches. A start then changes the schedule, so the runs in between are not made up for.
+    // No date matches. A start then changes the schedule, so the runs in between are not made up
+    // for.
     spec.insert("schedule".into(), "0 0 31 2 *".into());
 }
 
 /// Like [`annotate`], for the pod template of a workload. A CronJob stays as it is.
 pub(super) fn annotate_template(entry: &mut Value, name: &str, value: &Value) {
-    if let Some(template) = entry.pointer_mut("/spec/template") {
+    if ObjectId::of(entry).is_cron_job() {
+        return;
+    }
+    if let Some(template) = pod_template_mut(entry) {
         annotate(template, name, value);
     }
 }
@@ -94,7 +99,8 @@ pub(super) fn annotate(object: &mut Value, name: &str, value: &Value) {
 // === impl AppSpec ===
 
 impl AppSpec {
-    /// Returns a stopped workload that is no Job or CronJob. Other workloads and routes may fail only because they need it.
+    /// Returns a stopped workload that is no Job or CronJob. Other workloads and routes may fail
+    /// only because they need it.
     pub fn stopped_server(&self) -> Option<ObjectId> {
         let mut stopped = self
             .objects
@@ -116,7 +122,8 @@ impl AppSpec {
             };
 
             annotate(entry, STOPPED, &current["metadata"]["annotations"][STOPPED]);
-            let annotations = &current["spec"]["template"]["metadata"]["annotations"];
+            let template = pod_template(current).unwrap_or(&Value::Null);
+            let annotations = &template["metadata"]["annotations"];
             for name in [RESTARTED_AT, RUN] {
                 annotate_template(entry, name, &annotations[name]);
             }

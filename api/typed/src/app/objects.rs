@@ -1,4 +1,5 @@
-//! Entries of `spec.objects`: their identity, their digest, and the object that the controller writes for each.
+//! Entries of `spec.objects`: their identity, their digest, and the object that the controller
+//! writes for each.
 
 use api::component::json::controller_of;
 use api::json::fields::{items, object_in, text};
@@ -11,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{APP_LABEL, APPLIED_DIGEST, APPLIED_REPLICAS, App, CONTROLLER, lifecycle};
+use super::{
+    APP_LABEL, APPLIED_DIGEST, APPLIED_REPLICAS, App, CONTROLLER, lifecycle, pod_template,
+};
 use crate::object::{Object as _, controller_reference};
 use crate::replication::{FAILOVER, REPLICATE, Replicate};
 
@@ -98,7 +101,8 @@ impl ObjectId {
         self.workload_kind() == Some(WorkloadKind::Job)
     }
 
-    /// Returns whether it is a CronJob. That is no workload, because a revision does not wait for its pods.
+    /// Returns whether it is a CronJob. That is no workload, because a revision does not wait for
+    /// its pods.
     pub fn is_cron_job(&self) -> bool {
         self.is(CronJob::GROUP, CronJob::KIND)
     }
@@ -120,28 +124,25 @@ impl ObjectId {
     }
 }
 
-/// Returns the SHA-256 of a JSON value in hexadecimal. The order of the members of objects does not matter.
+/// Returns the SHA-256 of a JSON value in hexadecimal. The order of the members of objects does not
+/// matter.
 pub fn digest(value: &Value) -> String {
     let mut sorted = value.clone();
     sorted.sort_all_objects();
     format!("{:x}", Sha256::digest(sorted.to_string()))
 }
 
-/// Returns the digest whose change makes the controller apply an entry again. That of a Job covers only its template.
+/// Returns the digest whose change makes the controller apply an entry again. The digest of a Job
+/// covers only its template.
 pub fn entry_digest(entry: &Value) -> String {
-    let mut digest = digest(if ObjectId::of(entry).is_job() {
-        &entry["spec"]["template"]
+    let content = if ObjectId::of(entry).is_job() {
+        pod_template(entry).unwrap_or(&Value::Null)
     } else {
         entry
-    });
+    };
+    let mut digest = digest(content);
     digest.truncate(32);
     digest
-}
-
-/// Returns the part of an entry that has its pod template in `spec.template`: the `jobTemplate` of a CronJob, or else
-/// the entry itself.
-pub fn template_owner(entry: &Value) -> &Value {
-    entry.pointer("/spec/jobTemplate").unwrap_or(entry)
 }
 
 /// Returns the name of the Job that a revision creates for the entry with this name.
@@ -152,24 +153,30 @@ pub fn job_name(name: &str, revision: i64) -> String {
 /// Returns the name of the App that has applied an object, and controls it.
 pub fn owning_app(object: &Value) -> Option<&str> {
     object["metadata"]["annotations"].get(APPLIED_DIGEST)?;
-    controller_of(object).filter(|owner| ObjectId::of(owner).is("orlop.dev", "App"))?["name"]
-        .as_str()
+    let owner = controller_of(object)?;
+    if !ObjectId::of(owner).is("orlop.dev", "App") {
+        return None;
+    }
+    owner["name"].as_str()
 }
 
-/// Returns whether a Service has no cluster IP. That cannot be changed, so the controller replaces such a Service.
+/// Returns whether a Service has no cluster IP. That cannot be changed, so the controller replaces
+/// such a Service.
 pub fn is_headless(service: &Value) -> bool {
     service["spec"]["clusterIP"] == "None"
 }
 
-/// Returns the object that the controller writes for an entry: a Job with a create, all others with a forced
-/// server-side apply as [`CONTROLLER`](super::CONTROLLER), after [`keep_live_fields`] if the object exists.
+/// Returns the object that the controller writes for an entry: a Job with a create, all others with
+/// a forced server-side apply as [`CONTROLLER`](super::CONTROLLER), after [`keep_live_fields`] if
+/// the object exists.
 ///
-/// An App without a uid gives no owner reference. The controller also adds the data of a Secret with
-/// [`DATA_FROM`](super::DATA_FROM).
+/// An App without a uid gives no owner reference. The controller also adds the data of a Secret
+/// with [`DATA_FROM`](super::DATA_FROM).
 pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
     let id = ObjectId::of(entry);
     let mut object = entry.as_object().cloned().unwrap_or_default();
     object.remove("status");
+
     let metadata = object_in(&mut object, "metadata");
     metadata.retain(|field, _| {
         matches!(
@@ -185,6 +192,7 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
         metadata.insert("name".into(), job_name(&id.name, revision).into());
     }
     object_in(metadata, "labels").insert(APP_LABEL.into(), app.name().into());
+
     let annotations = object_in(metadata, "annotations");
     annotations.insert(APPLIED_DIGEST.into(), entry_digest(entry).into());
     let Some(kind) = id.workload_kind() else {
@@ -193,17 +201,21 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
         }
         return object.into();
     };
+
     annotations.remove(APPLIED_REPLICAS);
     if let Some(replicas) = entry["spec"]["replicas"].as_i64() {
         annotations.insert(APPLIED_REPLICAS.into(), replicas.to_string().into());
     }
+
     let spec = object_in(&mut object, "spec");
     object_in(object_in(object_in(spec, "template"), "metadata"), "labels")
         .insert(APP_LABEL.into(), app.name().into());
     match kind {
-        // The controller sets it when it has recorded the result. A Job that is gone before would have none.
+        // The controller sets it when it has recorded the result. A Job that is gone before would
+        // have none.
         WorkloadKind::Job => drop(spec.remove("ttlSecondsAfterFinished")),
-        // An apply removes only fields that it owns, and defaults that remain make `Recreate` invalid.
+        // An apply removes only fields that it owns, and defaults that remain make `Recreate`
+        // invalid.
         WorkloadKind::Deployment if entry["spec"]["strategy"]["type"] != "Recreate" => {
             let limits = object_in(object_in(spec, "strategy"), "rollingUpdate");
             for field in ["maxSurge", "maxUnavailable"] {
@@ -212,14 +224,15 @@ pub fn desired_object(app: &App, entry: &Value, revision: i64) -> Value {
         }
         _ => {}
     }
+
     if lifecycle::is_stopped(entry) && kind != WorkloadKind::Job {
         lifecycle::remove_pods(&mut object, kind);
     }
     object.into()
 }
 
-/// Copies to a [`desired_object`] what others have changed in the live one: the size of a claim that is larger, and the
-/// number of replicas unless the entry has a different one than before.
+/// Copies to a [`desired_object`] what others have changed in the live object: the size of a claim
+/// that is larger, and the number of replicas unless the entry has a different number than before.
 pub fn keep_live_fields(desired: &mut Value, live: &Value) {
     keep_replication(desired, live);
 
@@ -229,9 +242,10 @@ pub fn keep_live_fields(desired: &mut Value, live: &Value) {
             .map_or_else(|| size.to_string(), str::to_owned)
             .parse::<Quantity>()
             .ok()
-            .map(|it| it.value())
+            .map(|quantity| quantity.value())
     };
     let applied = |object: &Value| object["metadata"]["annotations"][APPLIED_REPLICAS].clone();
+
     let id = ObjectId::of(desired);
     let path = if id.is_claim() && size(live) > size(desired) {
         REQUESTED_STORAGE
@@ -245,8 +259,9 @@ pub fn keep_live_fields(desired: &mut Value, live: &Value) {
     }
 }
 
-/// Keeps the default of [`REPLICATE`] from replacing a value that someone has set by hand. The claim templates of a
-/// StatefulSet keep their replication annotations in any case, because they are immutable.
+/// Keeps the default of [`REPLICATE`] from replacing a value that someone has set by hand. The
+/// claim templates of a StatefulSet keep their replication annotations in any case, because they
+/// are immutable.
 fn keep_replication(desired: &mut Value, live: &Value) {
     let field = format!("f:{REPLICATE}");
     let is_set_by_hand = items(&live["metadata"]["managedFields"])
@@ -274,14 +289,13 @@ fn keep_replication(desired: &mut Value, live: &Value) {
         let Some(Value::Object(metadata)) = template.get_mut("metadata") else {
             continue;
         };
+
         let annotations = object_in(metadata, "annotations");
         for key in [REPLICATE, FAILOVER] {
             annotations.remove(key);
-            annotations.extend(
-                live["metadata"]["annotations"]
-                    .get(key)
-                    .map(|it| (key.to_owned(), it.clone())),
-            );
+            if let Some(value) = live["metadata"]["annotations"].get(key) {
+                annotations.insert(key.to_owned(), value.clone());
+            }
         }
         if annotations.is_empty() && live["metadata"].get("annotations").is_none() {
             metadata.remove("annotations");

@@ -1,4 +1,5 @@
-//! Who has made a revision, and from what. It is no part of the `spec`, so another commit alone is no revision.
+//! Who has made a revision, and from what. It is no part of the `spec`, so another commit alone is
+//! no revision.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +40,8 @@ pub struct Commit {
 }
 
 impl Provenance {
-    /// Returns the provenance of the `spec` of an App, which has this digest. `None` if that is not recorded.
+    /// Returns the provenance of the `spec` of an App, which has this digest. `None` if that is not
+    /// recorded.
     pub fn of(app: &App, digest: &str) -> Option<Self> {
         let text = app
             .annotation(PROVENANCE)
@@ -47,7 +49,7 @@ impl Provenance {
         // Error ignored: an invalid description must not stop a rollout.
         serde_json::from_str::<Self>(text)
             .ok()
-            .filter(|it| it.digest == digest)
+            .filter(|provenance| provenance.digest == digest)
     }
 }
 
@@ -56,7 +58,7 @@ fn provenance_describes_only_the_spec_that_it_was_written_with() {
     let builds = |text: &str, digest: &str| {
         let mut app = App::default();
         app.metadata.annotations = Some([(PROVENANCE.to_owned(), text.to_owned())].into());
-        Provenance::of(&app, digest).map(|it| it.builds.len())
+        Provenance::of(&app, digest).map(|provenance| provenance.builds.len())
     };
     let text = r#"{"digest": "a", "builds": ["web-1"]}"#;
 

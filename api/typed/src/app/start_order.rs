@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use api::json::fields::{items, text};
+use api::json::fields::text;
 use serde_json::Value;
 
 use super::images::{ROLLBACK, RollbackPolicy};
@@ -67,7 +67,7 @@ pub enum SpecError {
     /// A Secret has data.
     #[error("{0} has data, which all readers of the App would see; use the annotation {DATA_FROM}")]
     SecretData(ObjectId),
-    /// A Secret gets its data from one that `spec.secrets` lacks.
+    /// A Secret gets its data from a Secret that `spec.secrets` lacks.
     #[error("{0} gets its data from the Secret {1:?}; add that to spec.secrets")]
     UnlistedSecret(ObjectId, String),
     /// The name of a Job leaves no room for the revision.
@@ -105,11 +105,6 @@ impl<'a> Deref for Workload<'a> {
 }
 
 impl Workload<'_> {
-    /// Returns the containers of its template, without init containers.
-    pub fn containers(&self) -> &[Value] {
-        items(&self.entry["spec"]["template"]["spec"]["containers"])
-    }
-
     /// Returns the name by which [`DEPENDS_ON`] refers to an entry. `None` if that is no workload.
     pub fn service_of(entry: &Value) -> Option<&str> {
         let metadata = &entry["metadata"];
@@ -141,20 +136,7 @@ impl AppSpec {
                 return Err(SpecError::JobNameTooLong(id));
             }
             if id.is("", "Secret") {
-                let has = |field: &str| {
-                    entry[field]
-                        .as_object()
-                        .is_some_and(|data| !data.is_empty())
-                };
-                if has("data") || has("stringData") {
-                    return Err(SpecError::SecretData(id));
-                }
-                let source = entry["metadata"]["annotations"][DATA_FROM].as_str();
-                if let Some(source) =
-                    source.filter(|source| !self.secrets.iter().any(|name| name == source))
-                {
-                    return Err(SpecError::UnlistedSecret(id, source.to_owned()));
-                }
+                self.validate_secret(entry)?;
             }
             if let Some(id) = seen.replace(id) {
                 return Err(SpecError::Duplicate(id));
@@ -174,20 +156,33 @@ impl AppSpec {
         Ok(())
     }
 
-    /// Returns the workloads, each after those that it depends on.
+    /// Checks that the entry of a Secret has no data, and that the source of its data is listed.
+    fn validate_secret(&self, entry: &Value) -> Result<(), SpecError> {
+        let id = ObjectId::of(entry);
+        // The entry is not decoded, because the error of a decoder could quote the data.
+        for field in ["data", "stringData"] {
+            if entry[field]
+                .as_object()
+                .is_some_and(|data| !data.is_empty())
+            {
+                return Err(SpecError::SecretData(id));
+            }
+        }
+
+        if let Some(source) = entry["metadata"]["annotations"][DATA_FROM].as_str()
+            && !self.secrets.iter().any(|name| name == source)
+        {
+            return Err(SpecError::UnlistedSecret(id, source.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Returns the workloads, each after its dependencies.
     ///
     /// # Errors
     /// If an entry is unreadable, or a dependency is invalid, unknown, or part of a cycle.
     pub fn workloads(&self) -> Result<Vec<Workload<'_>>, SpecError> {
         AppObjects::parse(self)?.start_order()
-    }
-
-    /// Returns the workloads without their dependencies.
-    pub fn unordered_workloads(&self) -> Vec<Workload<'_>> {
-        match AppObjects::parse(self) {
-            Ok(objects) => objects.workloads(),
-            Err(_) => Vec::new(),
-        }
     }
 }
 
@@ -224,6 +219,7 @@ impl<'a> AppObjects<'a> {
                 .or_default()
                 .push((position, workload.kind));
         }
+
         for workload in &mut workloads {
             let items = workload
                 .owner
@@ -304,17 +300,13 @@ pub(super) fn dependency_names(entry: &Value) -> impl Iterator<Item = &str> {
 
 fn parse_dependency(item: &str) -> Option<(&str, StartCondition)> {
     let (name, condition) = item.split_once('=').unwrap_or((item, "started"));
-    let conditions = [
-        StartCondition::Started,
-        StartCondition::Healthy,
-        StartCondition::Completed,
-    ];
-    Some((
-        name,
-        conditions
-            .into_iter()
-            .find(|each| each.to_string() == condition)?,
-    ))
+    let condition = match condition {
+        "started" => StartCondition::Started,
+        "healthy" => StartCondition::Healthy,
+        "completed" => StartCondition::Completed,
+        _ => return None,
+    };
+    Some((name, condition))
 }
 
 /// Sorts by a depth-first search, without recursion. The positions of the input refer to the input.
@@ -326,9 +318,11 @@ fn sort<'a>(workloads: &[Workload<'a>]) -> Result<Vec<Workload<'a>>, SpecError> 
         if !entered.insert(root) {
             continue;
         }
+
         let mut path = vec![(root, workload, workload.dependencies.iter())];
         while let Some((index, workload, remaining)) = path.last_mut() {
             let Some(next) = remaining.next().map(|dependency| dependency.position) else {
+                // All dependencies are sorted, so their final positions are known.
                 let mut workload = (*workload).clone();
                 for dependency in &mut workload.dependencies {
                     dependency.position = positions
@@ -341,10 +335,11 @@ fn sort<'a>(workloads: &[Workload<'a>]) -> Result<Vec<Workload<'a>>, SpecError> 
                 path.pop();
                 continue;
             };
-            let Some(other) = workloads
-                .get(next)
-                .filter(|_| !positions.contains_key(&next))
-            else {
+
+            if positions.contains_key(&next) {
+                continue;
+            }
+            let Some(other) = workloads.get(next) else {
                 continue;
             };
             if !entered.insert(next) {

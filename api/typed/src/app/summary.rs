@@ -26,7 +26,8 @@ impl App {
 }
 
 impl AppStatus {
-    /// Returns what has become of the last revision, if it has failed: `revision 3 has failed (Crashed): …`.
+    /// Returns what has become of the last revision, if it has failed:
+    /// `revision 3 has failed (Crashed): …`.
     pub fn failure(&self) -> Option<String> {
         let last = self
             .revisions
@@ -42,6 +43,7 @@ impl AppStatus {
             .as_ref()
             .map(|message| format!(": {message}"))
             .unwrap_or_default();
+
         let target = self.target_revision;
         let outcome = match last.phase {
             Phase::RollingBack => format!("rolling back to revision {target}"),
@@ -67,8 +69,9 @@ impl AppStatus {
         })
     }
 
-    /// Returns why a Service of the App selects no pod, if that is expected: its workload is `Waiting`, or is a Job
-    /// that has `Completed`. `service` is its [`SERVICE_LABEL`](super::SERVICE_LABEL).
+    /// Returns why a Service of the App selects no pod, if that is expected: its workload is
+    /// `Waiting`, or is a Job that has `Completed`. `service` is its
+    /// [`SERVICE_LABEL`](super::SERVICE_LABEL).
     pub fn state_without_pods(&self, service: Option<&str>) -> Option<WorkloadState> {
         let is_progressing = self.phase == Some(Phase::Progressing);
         let own = self

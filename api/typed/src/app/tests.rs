@@ -6,7 +6,8 @@ use super::*;
 
 fn workload(kind: &str, name: &str, depends_on: &str) -> Value {
     let api_version = if kind == "Job" { "batch/v1" } else { "apps/v1" };
-    json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "annotations": {DEPENDS_ON: depends_on}}})
+    let metadata = json!({"name": name, "annotations": {DEPENDS_ON: depends_on}});
+    json!({"apiVersion": api_version, "kind": kind, "metadata": metadata})
 }
 
 fn spec(objects: &[Value]) -> AppSpec {
@@ -31,13 +32,16 @@ fn workloads_follow_their_dependencies() {
     ]);
     let workloads = spec.workloads().unwrap();
     assert_eq!(
-        workloads.iter().map(|it| it.service).collect::<Vec<_>>(),
+        workloads
+            .iter()
+            .map(|workload| workload.service)
+            .collect::<Vec<_>>(),
         ["db", "migrate", "web"]
     );
     let dependencies = workloads[2]
         .dependencies
         .iter()
-        .map(|it| (workloads[it.position].service, it.condition));
+        .map(|dependency| (workloads[dependency.position].service, dependency.condition));
     assert_eq!(
         format_dependencies(dependencies),
         "db=started,migrate=completed"
@@ -71,7 +75,8 @@ fn mistakes_are_named() {
         &[workload("Job", &"x".repeat(57), "")],
         "no room for the revision",
     );
-    let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s", "annotations": {DATA_FROM: "x"}}});
+    let metadata = json!({"name": "s", "annotations": {DATA_FROM: "x"}});
+    let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata});
     check(&[secret.clone()], "add that to spec.secrets");
     secret["stringData"] = json!({"a": "b"});
     check(&[secret], "Secret/s has data");
@@ -79,7 +84,8 @@ fn mistakes_are_named() {
 
 #[test]
 fn only_the_recorded_content_is_a_revision() {
-    // Another digest for the same content would make all stored revisions unusable after an upgrade.
+    // Another digest for the same content would make all stored revisions unusable after an
+    // upgrade.
     assert_eq!(
         json!(AppSpec::default()).to_string(),
         r#"{"objects":[],"rollout":{"autoRollback":true,"observationSeconds":60,"progressDeadlineSeconds":300}}"#
@@ -129,7 +135,10 @@ fn changes_of_others_are_kept() {
     let web = |replicas| json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"replicas": replicas}});
     check(&web, "/spec/replicas", [2, 5, 2, 5].map(Value::from));
     check(&web, "/spec/replicas", [2, 5, 3, 3].map(Value::from));
-    let claim = |size| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {"resources": {"requests": {"storage": size}}}});
+    let claim = |size| {
+        let spec = json!({"resources": {"requests": {"storage": size}}});
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": spec})
+    };
     check(
         &claim,
         "/spec/resources/requests/storage",

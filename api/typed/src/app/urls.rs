@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use api::json::fields::{items, text};
-use serde_json::Value;
+use k8s_openapi::api::networking::v1::{Ingress, IngressRule, IngressSpec};
+
+use crate::object::Object as _;
 
 /// URL of an Ingress.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,41 +18,49 @@ pub struct Url {
     pub path: String,
 }
 
-/// Returns one URL for each host, that of its shortest path, with the name of its Ingress.
-pub fn urls(ingresses: &[&Value]) -> Vec<(String, Url)> {
+/// Returns the URL with the shortest path of each host, and the name of its Ingress.
+pub fn urls(ingresses: &[Ingress]) -> Vec<(String, Url)> {
     let mut hosts = BTreeMap::<&str, (String, Url)>::new();
     for ingress in ingresses {
-        let spec = &ingress["spec"];
-        let secured: Vec<&Value> = items(&spec["tls"])
-            .iter()
-            .flat_map(|tls| items(&tls["hosts"]))
-            .collect();
-        for rule in items(&spec["rules"]) {
-            let Some(host) = rule["host"].as_str() else {
+        let Some(spec) = &ingress.spec else { continue };
+        for rule in spec.rules.iter().flatten() {
+            let Some(host) = rule.host.as_deref() else {
                 continue;
             };
-            let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
-            let has_tls = secured
-                .iter()
-                .any(|&name| *name == host || *name == wildcard);
-            let paths = items(&rule["http"]["paths"])
-                .iter()
-                .map(|path| path["path"].as_str().unwrap_or("/"));
-            let path = paths.min_by_key(|path| path.len());
             let url = Url {
-                has_tls,
+                has_tls: has_tls(spec, host),
                 host: host.to_owned(),
-                path: path.unwrap_or("/").to_owned(),
+                path: shortest_path(rule).to_owned(),
             };
             if hosts
                 .get(host)
                 .is_none_or(|(_, known)| url.path.len() < known.path.len())
             {
-                hosts.insert(host, (text(&ingress["metadata"]["name"]).to_owned(), url));
+                hosts.insert(host, (ingress.name().to_owned(), url));
             }
         }
     }
     hosts.into_values().collect()
+}
+
+/// Returns whether an Ingress has a certificate for a host, or for the wildcard of its domain.
+fn has_tls(spec: &IngressSpec, host: &str) -> bool {
+    let (_, domain) = host.split_once('.').unwrap_or_default();
+    let wildcard = format!("*.{domain}");
+    spec.tls
+        .iter()
+        .flatten()
+        .flat_map(|tls| tls.hosts.iter().flatten())
+        .any(|name| name == host || *name == wildcard)
+}
+
+fn shortest_path(rule: &IngressRule) -> &str {
+    rule.http
+        .iter()
+        .flat_map(|http| &http.paths)
+        .map(|path| path.path.as_deref().unwrap_or("/"))
+        .min_by_key(|path| path.len())
+        .unwrap_or("/")
 }
 
 // === impl Url ===
@@ -66,11 +75,7 @@ impl Url {
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = if self.path == "/" { "" } else { &self.path };
-        write!(
-            f,
-            "{}://{}{path}",
-            if self.has_tls { "https" } else { "http" },
-            self.host
-        )
+        let scheme = if self.has_tls { "https" } else { "http" };
+        write!(f, "{scheme}://{}{path}", self.host)
     }
 }

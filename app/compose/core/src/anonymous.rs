@@ -1,11 +1,10 @@
 //! Claims for anonymous volumes and the image's `VOLUME` (docs/adr/069-anonymous-volumes.md).
 //!
-//! Each replica has one claim, with the name that a StatefulSet gives it. So the first replica keeps its data when its
-//! Deployment becomes a StatefulSet, and back.
+//! Each replica has one claim, with the name that a StatefulSet gives it. So the first replica
+//! keeps its data when its Deployment becomes a StatefulSet, and back.
 
 use api::json::fields::text;
 use api_typed::anonymous_volume::{ANONYMOUS_LABEL, ANONYMOUS_VOLUME};
-use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use serde_json::json;
 
@@ -30,8 +29,8 @@ pub(crate) fn claims(workload: &Workload<'_, '_>, template: &Template) -> Vec<St
         .collect()
 }
 
-/// Moves the anonymous volumes of a template from `emptyDir` into a claim, or warns that they are not kept.
-/// `is_deployed` tells whether the App has the template as it is.
+/// Moves the anonymous volumes of a template from `emptyDir` into a claim, or warns that they are
+/// not kept. `is_deployed` tells whether the App has the template as it is.
 pub(crate) fn keep<'a>(
     cx: &mut Context<'a>,
     workload: &Workload<'_, 'a>,
@@ -73,6 +72,7 @@ pub(crate) fn keep<'a>(
             }
         }
     }
+
     let first = claim_name(workload, 0);
     template
         .volumes
@@ -118,16 +118,19 @@ fn obstacle(workload: &Workload<'_, '_>) -> Option<&'static str> {
         Kind::Job { .. } => {
             Some("to keep the data of a task with several replicas, name the volume")
         }
-        _ => workload
-            .main
-            .idle
-            .map(|_| "to keep the data of several replicas, remove x-orlop.idle"),
+        _ if workload.main.idle.is_some() => {
+            Some("to keep the data of several replicas, remove x-orlop.idle")
+        }
+        _ => None,
     }
 }
 
 fn needs_stateful_set(cx: &Context<'_>, workload: &Workload<'_, '_>, template: &Template) -> bool {
-    // Another kind would stop the last replica. But only a Deployment can start first, or be scaled to zero when idle.
-    let stays = template.previous(cx)["kind"] == StatefulSet::KIND
+    // Another kind would stop the last replica. But only a Deployment can start first, or be scaled
+    // to zero when idle.
+    let stays = template
+        .previous(cx)
+        .is_some_and(|owner| owner.id.is_a::<StatefulSet>())
         && workload.main.idle.is_none()
         && workload.update_order() != Some("start-first");
     workload.kind == Kind::Deployment && (workload.main.service.replicas() > 1 || stays)

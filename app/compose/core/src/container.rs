@@ -1,4 +1,4 @@
-//! The containers of a service: its own, and those of `pre_start`.
+//! The main container of a service, and its `pre_start` containers.
 
 pub(crate) mod health;
 mod resources;
@@ -20,7 +20,8 @@ use crate::outputs::PullPolicy;
 use crate::template::Template;
 use crate::workload::Workload;
 
-/// Annotation of a pod whose service has an empty `entrypoint`: `command` of its container is the service's command.
+/// Annotation of a pod whose service has an empty `entrypoint`: `command` of its container is the
+/// service's command.
 pub const NO_ENTRYPOINT: &str = "app.orlop.dev/no-entrypoint";
 
 /// Variables by name.
@@ -38,6 +39,7 @@ pub(crate) fn add(
     let key = Key::of(member.service);
     let name = object_name(&service.name);
     let is_alone = workload.members.len() == 1 && service.pre_start.is_empty();
+
     for (index, hook) in service.pre_start.iter().enumerate() {
         if !hook.per_replica && service.replicas() > 1 {
             let message = "runs in each replica; for a single run, use a service and depends_on";
@@ -61,6 +63,7 @@ pub(crate) fn add(
         );
         template.init_containers.push(container);
     }
+
     let mut with_hooks = service.clone();
     let post_start = hooks(
         cx,
@@ -74,6 +77,7 @@ pub(crate) fn add(
         &service.pre_stop,
         &mut with_hooks.environment,
     );
+
     let mut container = container(
         cx,
         &with_hooks,
@@ -91,12 +95,14 @@ pub(crate) fn add(
         container["ports"] = ports(member, template);
     }
     if let Some((startup, readiness)) = health::probes(member, workload.kind) {
-        (container["startupProbe"], container["readinessProbe"]) = (startup, readiness);
+        container["startupProbe"] = startup;
+        container["readinessProbe"] = readiness;
     }
+
     let has_no_entrypoint = service
         .entrypoint
         .as_ref()
-        .is_some_and(|it| it.iter().all(String::is_empty));
+        .is_some_and(|words| words.iter().all(String::is_empty));
     if has_no_entrypoint && service.name == workload.main.service.name {
         template
             .annotations
@@ -114,13 +120,15 @@ pub fn escaped(words: &[String]) -> Vec<String> {
 fn before_start(service: &Service, hook: &Hook) -> Service {
     let mut settings = service.clone();
     settings.environment.extend(hook.environment.clone());
+    // Another image need not have the user of the service.
+    if hook.image.is_some() {
+        settings.user = None;
+    }
+
     Service {
         entrypoint: None,
         command: hook.command.clone(),
-        user: hook
-            .user
-            .clone()
-            .or(settings.user.filter(|_| hook.image.is_none())),
+        user: hook.user.clone().or(settings.user),
         privileged: hook.privileged,
         working_dir: hook.working_dir.clone().or(settings.working_dir),
         ..settings
@@ -139,7 +147,7 @@ fn container(
 ) -> Value {
     let (command, args) = command(cx, service, image);
     let (env_from, env) = environment(cx, service, name);
-    let (mut security, mut options) = security::of(cx, service, is_alone, template);
+    let (mut security, mut options) = security::translate(cx, service, is_alone, template);
     security::restrict(cx, service, image, template, &mut security);
     options.seed = mounts.seeds.clone();
     options.time_zone_files = mounts.time_zone_files.clone();
@@ -147,14 +155,15 @@ fn container(
     json!({
         "name": name,
         "image": image.reference,
-        // Otherwise a pinned reference that also has the tag `latest` would need its registry at each start.
+        // Otherwise a pinned reference that also has the tag `latest` would need its registry at
+        // each start.
         "imagePullPolicy": image.reference.contains('@').then_some("IfNotPresent"),
         "command": escaped(&command),
         "args": escaped(&args),
         "workingDir": service.working_dir,
         "envFrom": env_from,
         "env": env,
-        "resources": resources::of(cx, service, template),
+        "resources": resources::translate(cx, service, template),
         "securityContext": security,
         "volumeMounts": mounts.mounts,
     })
@@ -200,6 +209,7 @@ fn environment(
         .filter_map(|(name, value)| Some((name.clone(), value.clone()?.into_bytes())));
     let (plain, unusual): (BTreeMap<_, _>, BTreeMap<_, _>) =
         values.partition(|(name, _)| config_map_key(name).is_empty());
+
     let mut env_from = Vec::new();
     let mut env = Vec::new();
     if !plain.is_empty() {
@@ -207,6 +217,7 @@ fn environment(
             json!({"secretRef": {"name": cx.add_secret(&key, &format!("{container}-env"), plain)}}),
         );
     }
+
     // Names such as `Logging:Level` cannot be keys of a Secret.
     if !unusual.is_empty() {
         let data = unusual
@@ -225,8 +236,9 @@ fn ports(member: &Member<'_>, template: &mut Template) -> Value {
     let mut ports = Vec::new();
     for (number, protocol) in member.ports.declared.keys() {
         let published = member.ports.published.iter();
-        let mut on_host = published
-            .filter(|(port, it)| it.on_host && (it.target, port.1) == (*number, *protocol));
+        let mut on_host = published.filter(|(port, mapping)| {
+            mapping.on_host && (mapping.target, port.1) == (*number, *protocol)
+        });
         let host_port = on_host.next().map(|((port, _), _)| port);
         template.is_exclusive |= host_port.is_some();
         for host_port in [host_port]
@@ -241,9 +253,11 @@ fn ports(member: &Member<'_>, template: &mut Template) -> Value {
     ports.into()
 }
 
-/// Returns the handler that runs some hooks in order. It is a script unless there is only one plain command.
+/// Returns the handler that runs some hooks in order. It is a script unless there is only one plain
+/// command.
 ///
-/// The values of the hooks' variables are added to `environment`, so that they are in its Secret, and not in the pod.
+/// The values of the hooks' variables are added to `environment`, so that they are in its Secret,
+/// and not in the pod.
 fn hooks(
     cx: &mut Context<'_>,
     key: &Key<'_>,
@@ -260,6 +274,7 @@ fn hooks(
         if hooks.len() == 1 && hook.working_dir.is_none() && hook.environment.is_empty() {
             return Some(json!({"exec": {"command": command}}));
         }
+
         let mut parts: Vec<String> = hook
             .working_dir
             .iter()
@@ -279,5 +294,9 @@ fn hooks(
         );
         steps.push(format!("({})", parts.join(" && ")));
     }
-    (!steps.is_empty()).then(|| json!({"exec": {"command": ["/bin/sh", "-c", steps.join(" && ")]}}))
+
+    if steps.is_empty() {
+        return None;
+    }
+    Some(json!({"exec": {"command": ["/bin/sh", "-c", steps.join(" && ")]}}))
 }

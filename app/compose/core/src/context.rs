@@ -1,10 +1,11 @@
-//! State of one translation: its arguments, and the diagnostics, Secrets and requirements that it collects.
+//! State of one translation: its arguments, and the diagnostics, Secrets and requirements that it
+//! collects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
 
-use api_typed::app::APP_LABEL;
+use api_typed::app::{APP_LABEL, AppObjects};
 use compose_model::{Diagnostic, Location, Node, Project, Service};
 use serde_json::{Value, json};
 
@@ -31,6 +32,8 @@ pub(crate) struct Context<'a> {
     pub project: &'a Project,
     pub options: &'a Options,
     pub inputs: &'a Inputs,
+    /// Objects that the App has now.
+    pub previous: AppObjects<'a>,
     pub refusals: BTreeSet<Diagnostic>,
     pub warnings: BTreeSet<Diagnostic>,
     /// Every input that was asked for, whether it is known or not.
@@ -125,7 +128,7 @@ impl<'a> Key<'a> {
         })
     }
 
-    fn diagnostic(&self, message: impl Display) -> Diagnostic {
+    pub fn diagnostic(&self, message: impl Display) -> Diagnostic {
         let separator = if self.path.is_empty() { "" } else { ": " };
         Diagnostic {
             location: self.location.clone(),
@@ -138,17 +141,26 @@ impl<'a> Key<'a> {
 
 impl<'a> Context<'a> {
     pub fn new(project: &'a Project, options: &'a Options, inputs: &'a Inputs) -> Self {
-        Self {
+        let mut context = Self {
             project,
             options,
             inputs,
+            previous: AppObjects::default(),
             refusals: BTreeSet::new(),
             warnings: BTreeSet::new(),
             requirements: Requirements::default(),
             secrets: BTreeMap::new(),
             pinned: BTreeMap::new(),
             objects: BTreeMap::new(),
+        };
+
+        if let Some(spec) = &inputs.cluster.previous {
+            match AppObjects::parse(spec) {
+                Ok(objects) => context.previous = objects,
+                Err(error) => context.refuse(&Key::default(), format!("in the App, {error}")),
+            }
         }
+        context
     }
 
     pub fn refuse(&mut self, key: &Key<'_>, message: impl Display) {
@@ -193,6 +205,7 @@ impl<'a> Context<'a> {
         object["metadata"]["name"] = json!(name);
         object["metadata"]["labels"][APP_LABEL] = json!(self.options.name);
         prune(&mut object);
+
         if let Some((_, other)) = self
             .objects
             .insert((kind, name.to_owned()), (object, key.clone()))

@@ -145,7 +145,8 @@ pub(crate) fn rollback(cx: &mut Context<'_>, service: &Service) -> Option<Rollba
     scalar(cx, &key, "always or never", RollbackPolicy::parse)
 }
 
-/// Returns whether a newer image for the tag of a service is deployed, or `None` if the tag is not followed.
+/// Returns whether a newer image for the tag of a service is deployed, or `None` if the tag is not
+/// followed.
 pub(crate) fn follow(cx: &mut Context<'_>, key: &Key<'_>) -> Option<bool> {
     scalar(cx, key, "notify or deploy", |text| {
         ["notify", "deploy"]
@@ -183,10 +184,9 @@ fn schedule(cx: &mut Context<'_>, key: &Key<'_>) -> Option<Schedule> {
             "is empty; write one such as @daily, or remove the key",
         );
     }
-    if cron
-        .as_deref()
-        .is_some_and(|text| api::cron::Schedule::parse(text).is_ok_and(|it| !it.is_ever_due()))
-    {
+    if cron.as_deref().is_some_and(|text| {
+        api::cron::Schedule::parse(text).is_ok_and(|parsed| !parsed.is_ever_due())
+    }) {
         cx.refuse(&schedule, "is never due; choose a day that its months have");
     }
     if time_zone.is_some() && !schedule.is_set() {
@@ -215,7 +215,8 @@ pub(crate) fn of_volume(cx: &mut Context<'_>, volume: &Key<'_>) -> VolumeExtensi
             "storageClass",
         ],
     );
-    // The lower bound catches `10m`, which means megabytes in Compose, and thousandths in Kubernetes.
+    // The lower bound catches `10m`, which means megabytes in Compose, and thousandths in
+    // Kubernetes.
     let size = |text: &str| {
         text.parse::<Quantity>()
             .ok()
@@ -295,14 +296,18 @@ fn check_keys(cx: &mut Context<'_>, key: &Key<'_>, known: &[&str]) {
     }
 }
 
-/// Parses a value. An empty one, such as that of a variable which is not set, counts as missing.
+/// Parses a value. An empty value, as from a variable that is not set, counts as missing.
 fn scalar<T>(
     cx: &mut Context<'_>,
     key: &Key<'_>,
     expected: &str,
     parse: impl Fn(&str) -> Option<T>,
 ) -> Option<T> {
-    let parsed = match &key.node.filter(|_| key.is_set())?.value {
+    if !key.is_set() {
+        return None;
+    }
+
+    let parsed = match &key.node?.value {
         Value::String(text) if text.is_empty() => return None,
         Value::String(text) => parse(text),
         Value::Int(number) => parse(&number.to_string()),

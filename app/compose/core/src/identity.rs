@@ -76,7 +76,9 @@ pub(crate) fn keep_host_name(
     }
 
     // Files can already be named after an earlier host name, so that name stays.
-    let deployed = template.previous(cx)["spec"]["template"]["spec"]["hostname"].as_str();
+    let deployed = template
+        .previous(cx)
+        .and_then(|owner| owner.pod_spec()?.hostname.as_deref());
     let service = service_label(&workload.main.service.name);
     let running = cx.inputs.cluster.host_names.get(&service);
     let name = match deployed.or(running.map(String::as_str)) {

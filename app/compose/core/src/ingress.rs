@@ -25,7 +25,8 @@ pub fn ingress(
         .iter()
         .map(|host| json!({"host": host, "http": {"paths": paths}}))
         .collect();
-    // With one certificate for each host, a name whose DNS record is wrong does not hold up the others.
+    // With one certificate for each host, a name whose DNS record is wrong does not hold up the
+    // others.
     let secured = hosts.iter().filter(|host| has_certificate(host, issuer));
     let tls: Vec<Value> = secured
         .map(|host| json!({"hosts": [host], "secretName": format!("tls-{}", host.replace('*', "wildcard"))}))
@@ -50,7 +51,8 @@ pub(crate) fn path(prefix: &str, service: &str, port: u16) -> Value {
 }
 
 pub(crate) fn has_certificate(host: &str, issuer: Option<&str>) -> bool {
-    // A generated name can have a private address, and shares the rate limits of its domain with everybody.
+    // A generated name can have a private address, and shares the rate limits of its domain with
+    // everybody.
     if host.contains(".orlop-") && host.ends_with(".sslip.io") {
         return false;
     }

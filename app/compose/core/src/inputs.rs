@@ -45,10 +45,12 @@ pub struct HostOption {
 )]
 pub struct InvalidHost(String);
 
-/// Results of the [`Requirements`](crate::Requirements). `Debug` is left out because of the secrets.
+/// Results of the [`Requirements`](crate::Requirements). `Debug` is left out because of the
+/// secrets.
 #[derive(Clone, Default)]
 pub struct Inputs {
-    /// Images by the references in `Requirements::images` and `Build::tags`. Others are used as they are written.
+    /// Images by the references in `Requirements::images` and `Build::tags`. Others are used as
+    /// they are written.
     pub images: BTreeMap<String, Image>,
     /// Content of `Requirements::files`, or why it cannot be read.
     pub files: BTreeMap<PathBuf, Result<Vec<u8>, String>>,
@@ -74,8 +76,9 @@ pub struct Image {
 pub enum LocalPath {
     /// Nothing.
     Missing,
-    /// A file, with the pinned reference of an image that has it at [`PACKED_FILE`](crate::PACKED_FILE). Without an
-    /// image, it becomes a Secret if [`Inputs::files`] has its content.
+    /// A file, with the pinned reference of an image that has it at
+    /// [`PACKED_FILE`](crate::PACKED_FILE). Without an image, it becomes a Secret if
+    /// [`Inputs::files`] has its content.
     File(Option<String>),
     /// A directory, with the pinned reference of an image that has its content at the root.
     Directory(Option<String>),
@@ -96,7 +99,8 @@ pub enum LocalPath {
     },
 }
 
-/// State of the cluster. `None` and empty lists stand for what is unknown, or what the user may not list.
+/// State of the cluster. `None` and empty lists stand for what is unknown, or what the user may not
+/// list.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
     /// `spec` of the App.
@@ -110,7 +114,8 @@ pub struct Cluster {
     pub host_names: BTreeMap<String, String>,
     /// Services of all namespaces. Needed only if `Requirements::uses_node_ports`.
     pub services: Vec<Service>,
-    /// Whether there is an Ingress in any namespace, other than those of this App. Needed in the same case.
+    /// Whether any namespace has an Ingress that does not belong to this App. Needed in the same
+    /// case.
     pub has_other_ingresses: bool,
     /// Nodes. Needed only if `Requirements::needs_nodes`.
     pub nodes: Vec<Node>,
@@ -172,8 +177,8 @@ impl Cluster {
             .filter(|claim| volume_name(claim).is_some())
     }
 
-    /// Returns the node of a claim that has a local volume. If the volume is unknown, that is the node that it was
-    /// created for.
+    /// Returns the node of a claim that has a local volume. If the volume is unknown, that is the
+    /// node that it was created for.
     pub(crate) fn node_of_claim(&self, name: &str) -> Option<&str> {
         let claim = self.bound_claim(name)?;
         let volume = self

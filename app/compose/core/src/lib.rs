@@ -1,12 +1,13 @@
 //! Translates a Compose project to the objects of an App (docs/reference/compose.md).
 //!
-//! [`requirements`] checks a project, and says what the client must build, resolve, read and pack. [`translate`] takes
-//! the results, and returns the objects. Both run the same steps, which are listed in `translate.rs`. `keys.txt` says
-//! what is done with each key. [`Change::between`] and [`plan()`] compare the result with the App in the cluster.
+//! [`requirements`] checks a project, and says what the client must build, resolve, read and pack.
+//! [`translate`] takes the results, and returns the objects. Both run the same steps, which are
+//! listed in `translate.rs`. `keys.txt` says what is done with each key. [`Change::between`] and
+//! [`plan()`] compare the result with the App in the cluster.
 //!
 //! - The objects depend only on the arguments, and not on where the project is.
-//! - The workload of a service depends on other services only through shared relative paths, `volumes_from`, `network_mode`,
-//!   and `depends_on`.
+//! - The workload of a service depends on other services only through shared relative paths,
+//!   `volumes_from`, `network_mode`, and `depends_on`.
 //! - The values of variables, secrets and configs are only in Secrets.
 
 mod anonymous;

@@ -39,7 +39,7 @@ pub(crate) fn members<'a>(
     let mut members = BTreeMap::new();
     for (name, service) in &cx.project.services {
         let image = images.remove(name.as_str()).unwrap_or_default();
-        let ports = ports::of(cx, service, &image);
+        let ports = ports::collect(cx, service, &image);
         let extension::ServiceExtension {
             hosts,
             port,

@@ -71,6 +71,7 @@ pub(crate) fn add(
         let mounted = anonymous(service, &path, Some(Seed::default()));
         mounts.insert(path, mounted);
     }
+
     let mut result = ContainerMounts::default();
     for (path, mounted) in mounts {
         let Mounted {
@@ -84,6 +85,7 @@ pub(crate) fn add(
         if is_anonymous && !read_only && !member.renews_volumes {
             template.anonymous.insert(name.clone(), path.clone());
         }
+
         // A shared claim ties its pods neither to one node nor to one writer.
         let claim = source["persistentVolumeClaim"]["claimName"]
             .as_str()
@@ -96,6 +98,7 @@ pub(crate) fn add(
             result.time_zone_files.insert(path, file.to_owned());
             continue;
         }
+
         template.claims.extend(claim.map(str::to_owned));
         template.host_paths.extend(host_path.map(str::to_owned));
         template.is_exclusive |=
@@ -106,6 +109,7 @@ pub(crate) fn add(
                 .insert(format!("{FILES_PREFIX}{name}"), files);
         }
         result.seeds.extend(seed.map(|seed| (path.clone(), seed)));
+
         fields["name"] = json!(name);
         fields["mountPath"] = json!(path);
         fields["readOnly"] = json!(read_only.then_some(true));
@@ -157,7 +161,8 @@ fn normalized(path: &str) -> String {
 
 /// Returns the paths of the image's `VOLUME` that need a volume of their own.
 fn image_volumes(member: &Member<'_>, mounts: &Mounts) -> Vec<String> {
-    // Docker puts an anonymous volume over a part of a named one, whose owner expects the files in the named one.
+    // Docker puts an anonymous volume over a part of a named one, whose owner expects the files in
+    // the named one.
     let is_covered = |path: &String| {
         mounts.iter().any(|(mounted, mount)| {
             let is_kept = ["persistentVolumeClaim", "hostPath", "nfs"]
@@ -199,6 +204,7 @@ fn inherited(
         if !seen.insert(name.to_owned()) {
             continue;
         }
+
         let mut mounts = inherited(cx, storage, members, other.service, seen);
         add_own(cx, storage, other.service, &mut mounts);
         let anonymous = other
@@ -215,10 +221,11 @@ fn inherited(
             );
             cx.refuse(&key, message);
         }
+
         mounts.retain(|_, mounted| mounted.volume.1["emptyDir"]["medium"].is_null());
-        mounts
-            .values_mut()
-            .for_each(|mounted| mounted.read_only |= mode == "ro");
+        for mounted in mounts.values_mut() {
+            mounted.read_only |= mode == "ro";
+        }
         all.extend(mounts);
     }
     all
@@ -393,6 +400,7 @@ fn host_path(cx: &mut Context<'_>, mount: &Mount, source: &str, key: &Key<'_>) -
             "is ignored: the node creates a missing directory",
         );
     }
+
     let is_recursive = mount.read_only && recursive == Some("readonly");
     Mounted {
         volume: (
@@ -423,6 +431,7 @@ fn add_tmpfs(
             _ => ignored.push(option),
         }
     }
+
     if !ignored.is_empty() {
         cx.warn(
             key,

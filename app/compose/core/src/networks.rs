@@ -115,7 +115,7 @@ pub(crate) fn attach<'a>(
     for member in &workload.members {
         let published = member.ports.published.iter();
         let ports: Vec<Value> = published
-            .map(|((_, protocol), it)| json!({"port": it.target, "protocol": protocol}))
+            .map(|((_, protocol), port)| json!({"port": port.target, "protocol": protocol}))
             .collect();
         if !ports.is_empty() {
             rules.push(json!({"ports": ports}));

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use api::json::fields::items;
-use api_typed::app::{SERVICE_LABEL, template_owner};
+use api_typed::app::AppObjects;
 use compose_model::Project;
 
+use crate::context::Key;
 use crate::inputs::{Inputs, Options};
 use crate::names::service_label;
 use crate::outputs::{Refused, Requirements};
@@ -14,7 +14,8 @@ use crate::translate::{requirements, translate};
 
 /// Like [`requirements`], with only the builds and images that the pod of one service needs.
 ///
-/// The other services stay in the project, because they decide about the pod's node and its networks.
+/// The other services stay in the project, because they decide about the pod's node and its
+/// networks.
 ///
 /// # Errors
 /// With all keys that cannot be obeyed.
@@ -25,21 +26,20 @@ pub fn service_requirements(
 ) -> Result<Requirements, Refused> {
     // Without inputs, the objects have the references of the requirements.
     let spec = translate(project, options, &Inputs::default())?.spec;
-    let templates = spec
-        .objects
-        .iter()
-        .map(|object| &template_owner(object)["spec"]["template"]);
-    let own = templates
-        .filter(|template| template["metadata"]["labels"][SERVICE_LABEL] == service_label(service));
-    let parts = own.flat_map(|template| {
-        ["initContainers", "containers", "volumes"].map(|list| &template["spec"][list])
-    });
-    let references = parts
-        .flat_map(items)
-        .filter_map(|it| it["image"].as_str().or(it["image"]["reference"].as_str()));
-    let mut needed: BTreeSet<String> = references.map(str::to_owned).collect();
+    let objects = AppObjects::parse(&spec).map_err(|error| Refused {
+        refusals: vec![Key::default().diagnostic(error)],
+    })?;
+    let mut needed = BTreeSet::<String>::new();
+    if let Some(owner) = objects.pod_owner(&service_label(service)) {
+        for container in owner.all_containers() {
+            needed.extend(container.image.clone());
+        }
+        for image in owner.volumes().iter().flat_map(|volume| &volume.image) {
+            needed.extend(image.reference.clone());
+        }
+    }
 
-    // A build comes after those that it uses.
+    // A build comes after the builds that it uses.
     let mut required = requirements(project, options)?;
     Selected::new(project, &[service.to_owned()], false).restrict_mounts(project, &mut required);
     let mut builds = Vec::new();

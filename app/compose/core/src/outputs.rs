@@ -59,7 +59,8 @@ pub struct Build {
     pub secrets_allowed_in_image: BTreeSet<String>,
     /// Secrets by ID.
     pub secrets: BTreeMap<String, BuildSecret>,
-    /// By the name of an image or stage, the image that replaces it. That can be a tag of an earlier build.
+    /// By the name of an image or stage, the image that replaces it. That can be a tag of an
+    /// earlier build.
     pub named_contexts: BTreeMap<String, String>,
     /// Additional contexts that are absolute paths or URLs of Git repositories, by their names.
     pub directories: BTreeMap<String, PathBuf>,
@@ -119,7 +120,7 @@ pub struct Translation {
     pub spec: AppSpec,
     /// The Secrets that `spec.secrets` names.
     pub secrets: Vec<HashedSecret>,
-    /// All warnings, ordered by file and line. Those of the loader are not included.
+    /// All warnings, ordered by file and line. The warnings of the loader are not included.
     pub warnings: Vec<Diagnostic>,
 }
 

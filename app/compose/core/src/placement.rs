@@ -8,7 +8,7 @@ use api::component::platform::go_arch;
 use api::component::resources::{ResourceKind, is_extended};
 use api::component::storage::SELECTED_NODE;
 use api_typed::annotations::SAME_NODE_AS;
-use api_typed::app::{APP_LABEL, Location, template_owner, written_locations};
+use api_typed::app::{APP_LABEL, Location};
 use api_typed::component::amounts;
 use api_typed::node::{is_node_ready, taints};
 use api_typed::object::Object as _;
@@ -280,10 +280,12 @@ fn join_group(
         return;
     };
     // Another value would replace the pods.
-    let previous = &template.previous(cx)["spec"]["template"]["metadata"]["labels"][VOLUME_GROUP];
+    let previous = template
+        .previous(cx)
+        .and_then(|owner| owner.pod_label(VOLUME_GROUP));
     let claim = claims
         .iter()
-        .find(|claim| *previous == object_name(claim))
+        .find(|claim| previous == Some(object_name(claim).as_str()))
         .unwrap_or(first)
         .clone();
 
@@ -320,14 +322,20 @@ fn fixed_node(cx: &Context<'_>, template: &Template) -> Option<String> {
     previous_node(cx, template).map(str::to_owned)
 }
 
-fn previous_node<'a>(cx: &Context<'a>, template: &Template) -> Option<&'a str> {
+fn previous_node<'a>(cx: &'a Context<'_>, template: &Template) -> Option<&'a str> {
     // A renamed service is recognized by its paths.
-    let has_path = |location: &Location| matches!(location, Location::Host(path) if template.host_paths.contains(path));
-    let mut entries = cx.inputs.cluster.previous_objects().map(template_owner);
-    let own = Some(template.previous(cx)).filter(|entry| !entry.is_null());
-    let entry =
-        own.or_else(|| entries.find(|entry| written_locations(entry).iter().any(has_path)))?;
-    entry["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME].as_str()
+    let has_path = |location: &Location| match location {
+        Location::Host(path) => template.host_paths.contains(path),
+        _ => false,
+    };
+    let mut owners = cx.previous.pod_owners().iter();
+    let owner = match template.previous(cx) {
+        Some(owner) => owner,
+        None => owners.find(|owner| owner.locations.iter().any(has_path))?,
+    };
+
+    let selector = owner.pod_spec()?.node_selector.as_ref()?;
+    selector.get(HOSTNAME).map(String::as_str)
 }
 
 /// Returns a node that meets the constraints: the node of a claim, or else the oldest node that

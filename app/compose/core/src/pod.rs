@@ -34,13 +34,14 @@ pub(crate) fn template(
 ) -> Template {
     let services = || workload.members.iter().map(|member| member.service);
     let grace_period = services()
-        .map(|it| it.stop_grace_period.map_or(GRACE_PERIOD, seconds))
+        .map(|service| service.stop_grace_period.map_or(GRACE_PERIOD, seconds))
         .max();
     let restart_policy = match workload.kind {
         Kind::Job { retries: Some(_) } => Some("Never"),
         Kind::Job { retries: None } => Some("OnFailure"),
         Kind::Deployment | Kind::DaemonSet => None,
     };
+
     let spec = json!({
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
@@ -58,6 +59,7 @@ pub(crate) fn template(
         SERVICE_LABEL.to_owned(),
         service_label(&workload.main.service.name),
     );
+
     let on_host = workload.network_mode() == "host";
     for member in &workload.members {
         let service = member.service;
@@ -78,6 +80,7 @@ pub(crate) fn template(
         add_sysctls(cx, service, on_host, &mut template);
         add_runtime(cx, service, &mut template);
     }
+
     identity::resolve_own_names(workload, &mut template);
     if !on_host {
         template
@@ -97,6 +100,7 @@ pub(crate) fn annotations(
     if labels.keys().any(|name| is_traefik(name)) {
         cx.warn(key, "Traefik's labels route no requests; set x-orlop.host");
     }
+
     let mut annotations = labels.clone();
     annotations.retain(|name, _| {
         let is_valid = is_qualified_name(&name.to_ascii_lowercase());
@@ -126,7 +130,7 @@ fn add_runtime(cx: &mut Context<'_>, service: &Service, template: &mut Template)
     let has_reservation = service
         .deploy
         .as_ref()
-        .is_some_and(|it| !it.resources.reservations.devices.is_empty());
+        .is_some_and(|deploy| !deploy.resources.reservations.devices.is_empty());
     let gets_gpu = has_reservation || !service.gpus.is_empty() || service.privileged;
     if nvidia::HANDLERS.contains(&runtime) && !gets_gpu {
         cx.refuse(
@@ -151,6 +155,7 @@ fn add_namespaces(cx: &mut Context<'_>, service: &Service, template: &mut Templa
             "must be host, none, bridge or service:NAME; or use networks",
         ),
     }
+
     let is_joined = |mode: &str| {
         joined_service(service).is_some() && service.network_mode.as_deref() == Some(mode)
     };
@@ -178,6 +183,7 @@ fn add_hostname(cx: &mut Context<'_>, service: &Service, on_host: bool, template
             format!("{}.{domain}", name.as_ref().unwrap_or(&service.name)),
         ),
     };
+
     let key = Key::of(service).at(key);
     let name = name.to_ascii_lowercase();
     if on_host {
@@ -214,6 +220,7 @@ fn add_resolver(cx: &mut Context<'_>, service: &Service, template: &mut Template
             "these servers are asked only if the cluster's DNS does not answer",
         );
     }
+
     for domain in service.dns_search.iter().filter(|domain| *domain != ".") {
         template.push(
             &["dnsConfig", "searches"],
@@ -227,6 +234,7 @@ fn add_resolver(cx: &mut Context<'_>, service: &Service, template: &mut Template
             json!({"name": parts.next(), "value": parts.next()}),
         );
     }
+
     let mut hosts = BTreeMap::<IpAddr, Vec<String>>::new();
     for (name, address) in &service.extra_hosts {
         let name = name.to_ascii_lowercase();
@@ -259,7 +267,8 @@ fn add_sysctls(cx: &mut Context<'_>, service: &Service, on_host: bool, template:
                 json!({"name": name, "value": value}),
             );
         } else {
-            let message = "pods may not set this sysctl; remove it, or set it in a pre_start step with privileged: true";
+            let message = "pods may not set this sysctl; remove it, or set it in a pre_start step \
+                with privileged: true";
             cx.refuse(&Key::of(service).at("sysctls").at(name), message);
         }
     }

@@ -42,7 +42,7 @@ pub(crate) struct Published<'a> {
 }
 
 /// Returns the ports of a service.
-pub(crate) fn of<'a>(cx: &mut Context<'a>, service: &'a Service, image: &Image) -> Ports<'a> {
+pub(crate) fn collect<'a>(cx: &mut Context<'a>, service: &'a Service, image: &Image) -> Ports<'a> {
     let mut ports = Ports::default();
     let exposed = image
         .config
@@ -92,7 +92,7 @@ pub(crate) fn of<'a>(cx: &mut Context<'a>, service: &'a Service, image: &Image) 
                 if ports
                     .published
                     .insert((number, protocol), published)
-                    .is_some_and(|it| it.target != target)
+                    .is_some_and(|earlier| earlier.target != target)
                 {
                     cx.refuse(
                         &key,
@@ -186,7 +186,8 @@ fn parse_range(text: &str) -> Option<Vec<Port>> {
     )
 }
 
-/// Returns whether new load balancers get an address of their own, as far as the existing ones show it.
+/// Returns whether new load balancers get an address of their own, as far as the existing ones show
+/// it.
 pub(crate) fn has_pool(cx: &Context<'_>) -> bool {
     cx.inputs.cluster.services.iter().any(|service| {
         let has_class = service
@@ -245,7 +246,7 @@ impl Ports<'_> {
         self.published
             .iter()
             .filter(|((_, protocol), _)| *protocol == TCP)
-            .map(|(_, it)| it.target)
+            .map(|(_, port)| port.target)
             .collect()
     }
 }

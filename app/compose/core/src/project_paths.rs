@@ -265,11 +265,18 @@ fn claim<'a>(
 // === impl MountSource ===
 
 impl MountSource {
-    /// Returns whether the App already writes to this absolute path on a node. The data is there, so
-    /// the mount stays there.
+    /// Returns whether the App already writes to this absolute path on a node. The data is there,
+    /// so the mount stays there.
     pub fn stays_on_node(&self, cluster: &Cluster) -> bool {
+        if !self.is_absolute {
+            return false;
+        }
+
         let mut written = cluster.previous_objects().flat_map(written_locations);
-        self.is_absolute && written.any(|location| matches!(location, Location::Host(path) if self.path == Path::new(&path)))
+        written.any(|location| match location {
+            Location::Host(path) => self.path == Path::new(&path),
+            _ => false,
+        })
     }
 }
 

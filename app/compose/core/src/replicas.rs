@@ -1,14 +1,17 @@
 //! Which claims of a deployment get a replica, and what its plan says about that.
 
-use api::json::fields::{items, text};
-use api_typed::app::{AppSpec, ObjectId};
+use api_typed::app::{AppObjects, AppSpec, ObjectId};
+use api_typed::object::Object as _;
 use api_typed::replication::{FAILOVER, FAILOVER_AUTOMATIC, REPLICATE, Replicate, Settings};
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::extension::Replication;
 
-/// Gives `if-possible` to the claims and claim templates that do not say whether they get a replica.
+/// Gives `if-possible` to the claims and claim templates that do not say whether they get a
+/// replica.
 pub fn replicate_by_default(spec: &mut AppSpec) {
     for entry in &mut spec.objects {
         set_default(entry, REPLICATE, Replicate::IfPossible.as_str());
@@ -16,21 +19,24 @@ pub fn replicate_by_default(spec: &mut AppSpec) {
 }
 
 /// Returns the remarks of a plan about the replicas that `next` asks for, and `running` does not.
-pub fn replica_remarks(running: &AppSpec, next: &AppSpec) -> Vec<String> {
+pub fn replica_remarks(running: &AppObjects<'_>, next: &AppObjects<'_>) -> Vec<String> {
     let before = settings(running);
     let after = settings(next);
-    let is_replicated = |(_, settings): &&(ObjectId, Settings)| settings.replicate != Replicate::No;
+    let replicated_before: Vec<&ObjectId> = before
+        .iter()
+        .filter(|(_, settings)| settings.replicate != Replicate::No)
+        .map(|(id, _)| id)
+        .collect();
+
     let mut remarks = Vec::new();
     let mut added = Vec::new();
-    for entry in after.iter().filter(|entry| !before.contains(entry)) {
-        let (id, _) = entry;
-        if !id.is_claim() && running.entry(id).is_some() {
+    for (id, settings) in after.iter().filter(|entry| !before.contains(entry)) {
+        if running.pod_owners().iter().any(|owner| owner.id == *id) {
             remarks.push(format!(
                 "the claim templates of {id} cannot change; set {REPLICATE} and {FAILOVER} on its claims with `orlop \
                  annotate pvc`"
             ));
-        } else if is_replicated(&entry) && before.iter().filter(is_replicated).all(|it| it.0 != *id)
-        {
+        } else if settings.replicate != Replicate::No && !replicated_before.contains(&id) {
             added.push(if id.is_claim() {
                 id.name.clone()
             } else {
@@ -46,7 +52,7 @@ pub fn replica_remarks(running: &AppSpec, next: &AppSpec) -> Vec<String> {
         "these volumes get a replica if another node has room: {}",
         added.join(", ")
     ));
-    if !before.iter().any(|it| is_replicated(&it)) && after.iter().all(|it| !it.1.is_automatic) {
+    if replicated_before.is_empty() && after.iter().all(|(_, settings)| !settings.is_automatic) {
         remarks.push(format!(
             "when a node is lost, `orlop volume failover NODE` uses the replicas. With three servers, x-orlop: \
              {{failover: automatic}} or the annotation {FAILOVER} makes that automatic; then a failover loses the last \
@@ -95,17 +101,29 @@ fn set_default(entry: &mut Value, key: &str, value: &str) {
     }
 }
 
-/// Returns the valid settings of the claims, and of the claim templates with the identity of their workload.
-fn settings(spec: &AppSpec) -> Vec<(ObjectId, Settings)> {
+/// Returns the valid settings of the claims, and of the claim templates with the identity of their
+/// workload.
+fn settings(objects: &AppObjects<'_>) -> Vec<(ObjectId, Settings)> {
+    let mut claims = Vec::new();
+    for claim in objects.claims() {
+        claims.push((
+            ObjectId::new("", PersistentVolumeClaim::KIND, claim.name()),
+            claim,
+        ));
+    }
+    for owner in objects.pod_owners() {
+        for template in &owner.claim_templates {
+            claims.push((owner.id.clone(), template));
+        }
+    }
+
     let mut all = Vec::new();
-    for entry in &spec.objects {
-        let id = ObjectId::of(entry);
-        let templates = items(&entry["spec"]["volumeClaimTemplates"]);
-        for claim in templates.iter().chain(id.is_claim().then_some(entry)) {
-            let annotation = |key: &str| claim["metadata"]["annotations"].get(key).map(text);
-            if let Ok(settings) = Settings::parse(annotation(REPLICATE), annotation(FAILOVER)) {
-                all.push((id.clone(), settings));
-            }
+    for (id, claim) in claims {
+        // A claim with invalid settings gets no replica, so the plan announces none.
+        if let Ok(settings) =
+            Settings::parse(claim.annotation(REPLICATE), claim.annotation(FAILOVER))
+        {
+            all.push((id, settings));
         }
     }
     all
@@ -135,6 +153,8 @@ fn claims_without_a_choice_get_a_replica_and_the_plan_says_so_once() {
         ]
     );
 
+    let running = AppObjects::parse(&running).unwrap();
+    let next = AppObjects::parse(&next).unwrap();
     let remarks = replica_remarks(&running, &next);
     assert!(
         remarks[0].ends_with("has room: db") && remarks[1].contains("failover: automatic"),

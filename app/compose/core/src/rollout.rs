@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use api_typed::app::{
-    DEPENDS_ON, MAY_COMPLETE, ROLLBACK, RollbackPolicy, RolloutPolicy, START_PERIOD,
+    DEPENDS_ON, MAY_COMPLETE, PodOwner, ROLLBACK, RollbackPolicy, RolloutPolicy, START_PERIOD,
     StartCondition, format_dependencies,
 };
 use compose_model::{Condition, UpdateConfig};
@@ -68,7 +68,7 @@ pub(crate) fn add<'a>(
         check_health_conditions(cx, workloads, workload);
 
         let plain = without_hints(&template.to_json());
-        let deployed = &template.previous(cx)["spec"]["template"];
+        let deployed = template.previous_json(cx);
         let mut is_deployed = is_same(deployed, &plain);
         // The annotation would replace pods whose anonymous volumes have no claim yet.
         let must_stay = is_deployed && !template.anonymous.is_empty();
@@ -100,9 +100,12 @@ pub(crate) fn add<'a>(
 /// Returns the value of [`RESTARTS_WITH`]. It changes when a followed workload is replaced, and
 /// only then: after `up --no-deps`, the hash in the `previous` workload can come from an edit which
 /// was never deployed.
-fn restarts_with(followed: &[&Added], previous: &Value) -> Option<String> {
-    followed.first()?;
-    let earlier = previous["spec"]["template"]["metadata"]["annotations"][RESTARTS_WITH].as_str();
+fn restarts_with(followed: &[&Added], previous: Option<&PodOwner<'_>>) -> Option<String> {
+    if followed.is_empty() {
+        return None;
+    }
+
+    let earlier = previous.and_then(|owner| owner.pod_annotation(RESTARTS_WITH));
     if let Some(earlier) = earlier
         && followed.iter().all(|added| !added.is_replaced)
     {
@@ -297,7 +300,7 @@ fn add_workload<'a>(
     if spec["strategy"]["type"] == "RollingUpdate" || template.claim_template.is_some() {
         delay_stop_signal(&mut spec["template"]["spec"]);
     }
-    let previous = &template.previous(cx)["spec"]["template"];
+    let previous = template.previous_json(cx);
     let is_replaced = without_hints(previous) != without_hints(&spec["template"]);
     if !is_replaced {
         spec["template"] = previous.clone();

@@ -24,7 +24,8 @@ pub struct HashedSecret {
 }
 
 impl HashedSecret {
-    /// Returns the Secret with this data. Without `key`, its name would let those who can read pods guess a password.
+    /// Returns the Secret with this data. Without `key`, its name would let those who can read pods
+    /// guess a password.
     pub fn new(app: &str, prefix: &str, key: &[u8], data: BTreeMap<String, Vec<u8>>) -> Self {
         let mut hash = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
         let entries = data

@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::app::{self, App, AppSpec, Location, ObjectId, SERVICE_LABEL, skip_after_rollback};
+use api_typed::app::{
+    self, App, AppObjects, AppSpec, Location, ObjectId, SERVICE_LABEL, SpecError, pod_inputs,
+    skip_after_rollback,
+};
 use compose_model::{Project, Service};
 use directory_core::FILES_PREFIX;
 use k8s_openapi::Resource as _;
@@ -27,11 +30,6 @@ fn service_of(entry: &Value) -> Option<&str> {
     entry["metadata"]["labels"][SERVICE_LABEL]
         .as_str()
         .or(of_policy.as_str())
-}
-
-/// Returns whether the JSON text of some entries refers to a claim.
-fn mounts(entries: &str, claim: &ObjectId) -> bool {
-    entries.contains(&format!("\"claimName\":\"{}\"", claim.name))
 }
 
 /// Gives all entries the versions of project directories that `translated` has. A claim has one
@@ -214,50 +212,55 @@ impl Selected {
     }
 
     /// Returns a service that would go on running although `translated` gives its files to a
-    /// selected one.
+    /// selected service.
+    ///
+    /// # Errors
+    /// If an entry is unreadable.
     pub fn second_writer(
         &self,
         running: &AppSpec,
         translated: &AppSpec,
-    ) -> Option<(String, Location)> {
-        let next = translated.unordered_workloads();
-        let selected = next
-            .iter()
-            .filter(|workload| self.has_entry(workload.entry));
-        let taken: BTreeSet<Location> = selected
-            .flat_map(|workload| workload.locations.clone())
-            .collect();
+    ) -> Result<Option<(String, Location)>, SpecError> {
+        if self.is_all() {
+            return Ok(None);
+        }
 
-        running
-            .unordered_workloads()
-            .into_iter()
-            .filter(|old| !self.has_entry(old.entry))
-            .find_map(|old| {
-                let own = next.iter().find(|workload| workload.service == old.service);
-                let is_given_up =
-                    |location: &&Location| own.is_none_or(|own| !location.is_among(&own.locations));
-                let location = old
-                    .locations
-                    .iter()
-                    .filter(is_given_up)
-                    .find(|location| location.is_among(&taken))?;
-                Some((old.service.to_owned(), location.clone()))
-            })
+        let next = AppObjects::parse(translated)?;
+        let mut taken = BTreeSet::new();
+        for owner in next.pod_owners() {
+            if self.has_entry(owner.entry) {
+                taken.extend(owner.locations.iter().cloned());
+            }
+        }
+
+        for old in AppObjects::parse(running)?.pod_owners() {
+            if self.has_entry(old.entry) {
+                continue;
+            }
+            let successor = next.pod_owner(old.service);
+            for location in &old.locations {
+                let is_given_up = successor.is_none_or(|new| !location.is_among(&new.locations));
+                if is_given_up && location.is_among(&taken) {
+                    return Ok(Some((old.service.to_owned(), location.clone())));
+                }
+            }
+        }
+        Ok(None)
     }
 
     fn merge(&self, running: &AppSpec, translated: AppSpec) -> AppSpec {
-        let own: Vec<&Value> = translated
+        let own_inputs: BTreeSet<ObjectId> = translated
             .objects
             .iter()
             .filter(|entry| self.has_entry(entry))
+            .flat_map(pod_inputs)
             .collect();
-        let own = json!(own).to_string();
         let is_taken = |entry: &&Value| {
             let id = ObjectId::of(entry);
             // The first policy of a network would cut off the published ports of a service that
             // lacks its own.
             let is_new_policy = id.kind == NetworkPolicy::KIND && running.entry(&id).is_none();
-            self.has_entry(entry) || is_new_policy || (id.is_claim() && mounts(&own, &id))
+            self.has_entry(entry) || is_new_policy || (id.is_claim() && own_inputs.contains(&id))
         };
         let kept = running
             .objects
@@ -273,10 +276,11 @@ impl Selected {
             .collect();
         let mut objects: Vec<Value> = by_id.into_values().cloned().collect();
         share_file_versions(&mut objects, &translated);
+        let inputs: BTreeSet<ObjectId> = objects.iter().flat_map(pod_inputs).collect();
         let all = json!(objects).to_string();
         objects.retain(|entry| {
             let id = ObjectId::of(entry);
-            !id.is_claim() || mounts(&all, &id) || translated.entry(&id).is_some()
+            !id.is_claim() || inputs.contains(&id) || translated.entry(&id).is_some()
         });
 
         let secrets: BTreeSet<&String> =

@@ -33,14 +33,15 @@ pub(crate) fn add<'a>(
 ) {
     let has_hosts = workloads
         .values()
-        .flat_map(|it| &it.members)
+        .flat_map(|workload| &workload.members)
         .any(|member| !member.hosts.is_empty());
     let mut publishers = BTreeMap::new();
     // The names of services come before all aliases.
     let mut owners: BTreeMap<String, &str> = workloads
         .iter()
-        .map(|(main, it)| (it.name.clone(), *main))
+        .map(|(main, workload)| (workload.name.clone(), *main))
         .collect();
+
     for (name, workload) in workloads {
         let serves = workload
             .members
@@ -78,7 +79,7 @@ fn add_cluster_ip<'a>(
                 .iter()
                 .copied()
                 .chain(http_port)
-                .map(|it| (it, None)),
+                .map(|port| (port, None)),
         );
     }
     known.extend(
@@ -87,6 +88,7 @@ fn add_cluster_ip<'a>(
             .iter()
             .flat_map(|member| member.ports.declared.clone()),
     );
+
     let mut ports: Vec<Value> = known
         .into_iter()
         .map(|(port, protocol)| service_port(port, port.0, protocol))
@@ -96,6 +98,7 @@ fn add_cluster_ip<'a>(
             json!({"name": "all", "port": PLACEHOLDER_PORT, "targetPort": PLACEHOLDER_PORT, "protocol": TCP}),
         );
     }
+
     let is_headless = match workload
         .deploy()
         .and_then(|deploy| deploy.endpoint_mode.as_deref())
@@ -110,15 +113,20 @@ fn add_cluster_ip<'a>(
             false
         }
     };
+
     let aliases = aliases(cx, workload, owners);
     let selector = workload.selector(cx);
+    let idle_after = match workload.main.idle {
+        Some(seconds) if workload.main.service.replicas() > 0 => Some(format!("{seconds}s")),
+        _ => None,
+    };
     let service = json!({
         "metadata": {
             "labels": selector,
             "annotations": {
                 ALL_PORTS: (!is_headless).then_some("true"),
                 DNS_ALIASES: (!aliases.is_empty()).then(|| aliases.join(",")),
-                IDLE_AFTER: workload.main.idle.filter(|_| workload.main.service.replicas() > 0).map(|seconds| format!("{seconds}s")),
+                IDLE_AFTER: idle_after,
             },
         },
         "spec": {"selector": selector, "ports": ports, "clusterIP": is_headless.then_some("None")},
@@ -126,7 +134,7 @@ fn add_cluster_ip<'a>(
     cx.add(&workload.key(), SERVICE, &workload.name, service);
 }
 
-/// Returns the names that Docker's DNS has for a workload, other than that of its Service.
+/// Returns the names that Docker's DNS has for a workload, other than the name of its Service.
 fn aliases<'a>(
     cx: &mut Context<'a>,
     workload: &Workload<'_, 'a>,
@@ -170,6 +178,7 @@ fn aliases<'a>(
         }
         owner == main
     });
+
     if names.len() > MAX_ALIASES {
         let message = format!(
             "has {} further names; remove aliases until it has {MAX_ALIASES}",
@@ -200,8 +209,8 @@ fn add_load_balancer<'a>(
                     key,
                     format!("{other} publishes port {port} too; choose another one"),
                 );
-            } else if let Some(problem) =
-                ports::unavailable(cx, (port, protocol), has_hosts).filter(|_| is_on_nodes)
+            } else if is_on_nodes
+                && let Some(problem) = ports::unavailable(cx, (port, protocol), has_hosts)
             {
                 cx.refuse(key, problem);
             } else if protocol == "SCTP" && !published.on_host && !has_pool {
@@ -224,6 +233,7 @@ fn add_load_balancer<'a>(
                 .or_insert_with(|| member.service.name.clone());
         }
     }
+
     let key = workload.key().at("ports");
     if service_ports.len() > MAX_PORTS && !has_pool {
         cx.refuse(
@@ -323,13 +333,14 @@ fn add_ingresses<'a>(cx: &mut Context<'a>, workload: &Workload<'_, 'a>, issuer: 
                 "a service without a network cannot have a host; remove network_mode",
             );
         }
+
         let mut object = ingress(&name, &workload.name, port, &member.hosts, issuer);
         for (index, host) in member.hosts.iter().enumerate() {
             let routes = cx
                 .project
                 .routes
                 .iter()
-                .filter(|it| it.host == *host && it.service == member.service.name);
+                .filter(|route| route.host == *host && route.service == member.service.name);
             let paths = Vec::from_iter(
                 routes.map(|route| path(&route.path, &workload.name, route.port.unwrap_or(port))),
             );

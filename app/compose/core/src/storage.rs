@@ -111,6 +111,7 @@ fn named_volume<'a>(cx: &mut Context<'a>, name: &str, volume: &'a Volume) -> Sou
             "is ignored with external or driver_opts",
         );
     }
+
     if volume.external {
         let claim = if is_dns1123_subdomain(&volume.name) {
             volume.name.clone()
@@ -131,13 +132,15 @@ fn named_volume<'a>(cx: &mut Context<'a>, name: &str, volume: &'a Volume) -> Sou
     if !volume.driver_opts.is_empty() {
         return Source::Other(mounted_volume(cx, name, volume, &key.at("driver_opts")));
     }
+
     let claim = claim_name(cx.project, name, volume);
     check_change(cx, &key.at(EXTENSION), &claim, &extension);
     cx.add(&key, CLAIM, &claim, claim_object(&extension));
     Source::Volume(claim)
 }
 
-/// Refuses what an existing claim cannot obey: another class, another access mode, and a smaller size.
+/// Refuses what an existing claim cannot obey: another class, another access mode, and a smaller
+/// size.
 fn check_change(cx: &mut Context<'_>, key: &Key<'_>, name: &str, extension: &VolumeExtension) {
     let cluster = &cx.inputs.cluster;
     let Some(claim) = cluster.claim(name) else {
@@ -163,13 +166,9 @@ fn check_change(cx: &mut Context<'_>, key: &Key<'_>, name: &str, extension: &Vol
     }
 
     // A claim that has grown by itself is larger than `size` too, so the previous entry counts.
-    let entry = cluster
-        .previous_objects()
-        .find(|entry| entry["kind"] == CLAIM.1 && entry["metadata"]["name"] == name);
-    let previous =
-        entry.and_then(|entry| entry["spec"]["resources"]["requests"]["storage"].as_str());
+    let previous = cx.previous.claim(name).map_or(0, requested_bytes);
     let bytes = |size: Option<&str>| size?.parse::<Quantity>().ok().map(|size| size.value());
-    let minimum = bytes(previous).unwrap_or(0).min(requested_bytes(claim));
+    let minimum = previous.min(requested_bytes(claim));
     if bytes(extension.size.as_deref()).is_some_and(|size| size < minimum) {
         let message = format!(
             "the claim {name} cannot shrink; write at least {}, {remedy}",
@@ -195,7 +194,8 @@ fn claim_name(project: &Project, name: &str, volume: &Volume) -> String {
     object_name(if has_own_name { &volume.name } else { name })
 }
 
-/// Returns the source for the `driver_opts` of Docker's local driver, which are arguments of `mount`.
+/// Returns the source for the `driver_opts` of Docker's local driver, which are arguments of
+/// `mount`.
 fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'_>) -> Value {
     let text = |name: &str| volume.driver_opts.get(name).map_or("", String::as_str);
     let options = text("o")
@@ -204,10 +204,12 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
     let mut options: BTreeMap<&str, &str> = options
         .map(|option| option.split_once('=').unwrap_or((option, "")))
         .collect();
+
     let source = match (text("type"), text("device").rsplit_once(":/")) {
         ("nfs" | "nfs4", Some((server, path))) => {
             let server = options.remove("addr").unwrap_or(server);
-            json!({"nfs": {"server": server, "path": format!("/{path}"), "readOnly": options.remove("ro").map(|_| true)}})
+            let read_only = options.remove("ro").map(|_| true);
+            json!({"nfs": {"server": server, "path": format!("/{path}"), "readOnly": read_only}})
         }
         _ if volume.bound_device().is_some() => {
             if is_socket(text("device")) {
@@ -237,12 +239,14 @@ fn mounted_volume(cx: &mut Context<'_>, name: &str, volume: &Volume, key: &Key<'
             in_memory(size)
         }
         _ => {
-            let message = "must have the type tmpfs, or nfs with a device such as :/export, or o: bind with a path as the \
-                 device; mount other file systems, such as SMB, on a node and bind that path";
+            let message = "must have the type tmpfs, or nfs with a device such as :/export, or \
+                o: bind with a path as the device; mount other file systems, such as SMB, on a \
+                node and bind that path";
             cx.refuse(key, message);
             return in_memory(None);
         }
     };
+
     if !options.is_empty() {
         let names = options.into_keys().collect::<Vec<_>>().join(", ");
         let message =

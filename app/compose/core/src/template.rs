@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::annotations::{CONTAINER_OPTIONS, OWN_NAMES};
-use api_typed::app::{RESTARTED_AT, RUN, SERVICE_LABEL, template_owner};
+use api_typed::app::{PodOwner, RESTARTED_AT, RUN, SERVICE_LABEL, pod_template};
 use api_typed::awaited_ports::AWAITED_PORTS;
 use api_typed::container_options::PodOptions;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ pub(crate) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecut
 pub(crate) struct Template {
     pub labels: BTreeMap<String, String>,
     pub annotations: BTreeMap<String, String>,
-    /// Fields of `spec`, other than those below.
+    /// Fields of `spec`, other than the fields below.
     pub spec: Value,
     pub init_containers: Vec<Value>,
     pub containers: Vec<Value>,
@@ -34,19 +34,19 @@ pub(crate) struct Template {
     pub claim_template: Option<Value>,
     /// Paths of the node that its containers mount, and that differ between nodes.
     pub host_paths: BTreeSet<String>,
-    /// Whether an old and a new pod must not run at the same time: they would write the same files, or need the same
-    /// port or device.
+    /// Whether an old and a new pod must not run at the same time: they would write the same files,
+    /// or need the same port or device.
     pub is_exclusive: bool,
 }
 
-/// Returns a pod template without its last restart, and what depends on other services and matters only at the start. A change of that
-/// alone is no reason to replace pods.
+/// Returns a pod template without its hints: the last restart or run, and the settings that depend
+/// on other services and matter only at the start. A changed hint alone is no reason to replace
+/// pods.
 pub(crate) fn without_hints(template: &Value) -> Value {
     let mut template = template.clone();
-    template["metadata"]["annotations"][AWAITED_PORTS] = Value::Null;
-    template["metadata"]["annotations"][OWN_NAMES] = Value::Null;
-    template["metadata"]["annotations"][RESTARTED_AT] = Value::Null;
-    template["metadata"]["annotations"][RUN] = Value::Null;
+    for annotation in [AWAITED_PORTS, OWN_NAMES, RESTARTED_AT, RUN] {
+        template["metadata"]["annotations"][annotation] = Value::Null;
+    }
     template["spec"]["affinity"]["podAffinity"][PREFERRED] = Value::Null;
     prune(&mut template);
     template
@@ -55,16 +55,22 @@ pub(crate) fn without_hints(template: &Value) -> Value {
 // === impl Template ===
 
 impl Template {
-    /// Returns the workload that the App has for the same service, or null. Of a CronJob, it is the `jobTemplate`.
-    pub fn previous<'a>(&self, cx: &Context<'a>) -> &'a Value {
-        let service = json!(self.labels.get(SERVICE_LABEL));
-        let mut objects = cx.inputs.cluster.previous_objects().map(template_owner);
-        let found = objects
-            .find(|it| it["spec"]["template"]["metadata"]["labels"][SERVICE_LABEL] == service);
-        found.unwrap_or(&Value::Null)
+    /// Returns the entry that the App has for the same service.
+    pub fn previous<'c, 'a>(&self, cx: &'c Context<'a>) -> Option<&'c PodOwner<'a>> {
+        let service = self.labels.get(SERVICE_LABEL)?.as_str();
+        let mut owners = cx.previous.pod_owners().iter();
+        owners.find(|owner| owner.pod_label(SERVICE_LABEL) == Some(service))
     }
 
-    /// Sets a field of `spec` for one of the pod's services. Refuses a value that differs from that of another one.
+    /// Returns the stored pod template of [`Self::previous`], or null. Only the exact JSON tells
+    /// whether the pods would be replaced.
+    pub fn previous_json<'a>(&self, cx: &Context<'a>) -> &'a Value {
+        let entry = self.previous(cx).map(|owner| owner.entry);
+        entry.and_then(pod_template).unwrap_or(&Value::Null)
+    }
+
+    /// Sets a field of `spec` for one of the pod's services. Refuses a value that contradicts
+    /// another service.
     pub fn set(&mut self, cx: &mut Context<'_>, key: &Key<'_>, path: &[&str], value: Value) {
         let field = path
             .iter()
@@ -92,11 +98,10 @@ impl Template {
 
     pub fn to_json(&self) -> Value {
         let mut annotations = self.annotations.clone();
-        annotations.extend(
-            self.options
-                .to_annotation()
-                .map(|text| (CONTAINER_OPTIONS.to_owned(), text)),
-        );
+        if let Some(options) = self.options.to_annotation() {
+            annotations.insert(CONTAINER_OPTIONS.to_owned(), options);
+        }
+
         let volumes = self.volumes.iter().map(|(name, source)| {
             let mut volume = source.clone();
             volume["name"] = json!(name);
@@ -106,6 +111,7 @@ impl Template {
         spec["initContainers"] = json!(self.init_containers);
         spec["containers"] = json!(self.containers);
         spec["volumes"] = volumes.collect();
+
         let mut template =
             json!({"metadata": {"labels": self.labels, "annotations": annotations}, "spec": spec});
         prune(&mut template);

@@ -2,13 +2,17 @@
 //!
 //! A case is `=== TITLE`, a Compose file, `---`, and lines with inputs and expectations:
 //!
-//! - `image REFERENCE CONFIG`, `path PATH missing|file|directory [DIGEST]`, `file PATH [CONTENT]`, `host OPTION`, `plain`, `restricted`
-//! - `claim JSON`, `service JSON`, `node JSON`, `previous JSON`: objects of the cluster; `previous` is one of the App
+//! - `image REFERENCE CONFIG`, `path PATH missing|file|directory [DIGEST]`, `file PATH [CONTENT]`,
+//!   `host OPTION`, `plain`, `restricted`
+//! - `claim JSON`, `service JSON`, `node JSON`, `previous JSON`: objects of the cluster; `previous`
+//!   is one of the App
 //! - `hostname SERVICE NAME`: the host name of a running pod
 //! - `local CLAIM NODE`: a claim with a local volume on this node
-//! - `refusal TEXT`, `warning TEXT`: the start of each diagnostic after the name of the file. No other may occur.
-//! - `KIND/NAME POINTER JSON`: `pod` and `container` stand for the template's spec and its first container. `App/shop`
-//!   is the App's spec, and `Data/PREFIX` the data of a Secret. `#` in a string matches the rest of it.
+//! - `refusal TEXT`, `warning TEXT`: the start of each diagnostic after the name of the file. No
+//!   other may occur.
+//! - `KIND/NAME POINTER JSON`: `pod` and `container` stand for the template's spec and its first
+//!   container. `App/shop` is the App's spec, and `Data/PREFIX` the data of a Secret. `#` in a
+//!   string matches the rest of it.
 
 mod commands;
 mod keys;
@@ -149,7 +153,7 @@ fn find(outcome: &Outcome, kind: &str, name: &str) -> Value {
             .spec
             .objects
             .iter()
-            .find(|it| it["kind"] == kind && it["metadata"]["name"] == name)
+            .find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
             .cloned(),
     };
     found.unwrap_or_default()
@@ -182,25 +186,29 @@ fn check_case(text: &str, lines: &str) -> Vec<String> {
         Ok(project) => run(&project, &options, &inputs),
         Err(error) => return vec![error.to_string()],
     };
-    let refusals = outcome.refusals.iter().map(|it| ("refusal", it));
+    let refusals = outcome.refusals.iter().map(|refusal| ("refusal", refusal));
     let diagnostics = refusals.chain(
         outcome
             .translation
             .warnings
             .iter()
-            .map(|it| ("warning", it)),
+            .map(|warning| ("warning", warning)),
     );
     let mut unexpected: Vec<String> = diagnostics
-        .map(|(word, it)| format!("{word} {}: {}", it.location.line, it.message))
+        .map(|(word, diagnostic)| {
+            format!(
+                "{word} {}: {}",
+                diagnostic.location.line, diagnostic.message
+            )
+        })
         .collect();
     // The spec of a refused project is never used.
-    let invalid = outcome
-        .translation
-        .spec
-        .validate()
-        .err()
-        .filter(|_| outcome.refusals.is_empty());
-    let mut problems: Vec<String> = invalid.iter().map(ToString::to_string).collect();
+    let mut problems: Vec<String> = Vec::new();
+    if outcome.refusals.is_empty()
+        && let Err(error) = outcome.translation.spec.validate()
+    {
+        problems.push(error.to_string());
+    }
     for line in lines {
         let words: Vec<&str> = line.splitn(3, ' ').collect();
         if let Some((kind, name)) = words[0].split_once('/') {
@@ -277,7 +285,9 @@ fn change_of_one_service_leaves_the_others() {
             .into_iter()
             .filter(|object| !after.spec.objects.contains(object));
         changed
-            .map(|it| format!("{} {}", it["kind"], it["metadata"]["name"]).replace('"', ""))
+            .map(|object| {
+                format!("{} {}", object["kind"], object["metadata"]["name"]).replace('"', "")
+            })
             .collect()
     };
     assert_eq!(
@@ -314,8 +324,10 @@ fn workload<'a>(spec: &'a AppSpec, name: &str) -> &'a Value {
     let mut workloads = spec
         .objects
         .iter()
-        .filter(|it| it["spec"]["template"].is_object());
-    workloads.find(|it| it["metadata"]["name"] == name).unwrap()
+        .filter(|object| object["spec"]["template"].is_object());
+    workloads
+        .find(|object| object["metadata"]["name"] == name)
+        .unwrap()
 }
 
 #[test]

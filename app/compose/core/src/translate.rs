@@ -5,7 +5,7 @@ use api_typed::annotations::{
     ALL_PORTS, AUTO_EXPAND, CONTAINER_OPTIONS, DNS_ALIASES, DOCKER_DNS, HOST_GATEWAY, IDLE_AFTER,
     OWN_NAMES, SAME_NODE_AS,
 };
-use api_typed::app::{AppSpec, DEPENDS_ON, template_owner};
+use api_typed::app::{AppSpec, DEPENDS_ON, pod_template};
 use api_typed::replication::{FAILOVER, REPLICATE};
 use compose_model::Project;
 use serde_json::{Value, json};
@@ -51,7 +51,8 @@ pub(crate) struct Outcome {
     pub refusals: Vec<compose_model::Diagnostic>,
 }
 
-/// Checks a project as far as that needs no inputs, and returns the inputs that [`translate`] can use.
+/// Checks a project as far as that needs no inputs, and returns the inputs that [`translate`] can
+/// use.
 ///
 /// # Errors
 /// With all keys that cannot be obeyed.
@@ -97,6 +98,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
         cx.refuse(&Key::new(&project.source, ""), message);
     }
     keys::check(cx);
+
     let extension = extension::of_project(cx);
     let images = images::resolve(cx);
     let follow = images::followed_tags(cx);
@@ -106,6 +108,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
         volumes: storage::plan(cx),
         paths: project_paths::plan(cx),
     };
+
     let mut templates = Templates::new();
     for (name, workload) in &workloads {
         let mut template = pod::template(cx, &storage, &members, workload);
@@ -115,6 +118,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
         templates.insert(name, template);
     }
     placement::apply(cx, &workloads, &mut templates);
+
     networks::add_policies(cx);
     services::add(
         cx,
@@ -125,6 +129,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
     rollout::add(cx, &workloads, templates);
     replicas::add_defaults(cx, &extension.replication);
     let rollout = rollout::policy(cx, &workloads, &extension);
+
     // A refused key can make an object invalid, and has the better message.
     if cx.refusals.is_empty() {
         validate(cx);
@@ -135,6 +140,7 @@ pub(crate) fn run(project: &Project, options: &Options, inputs: &Inputs) -> Outc
             members.values().any(|member| member.image.config.is_none()),
         );
     }
+
     let spec = AppSpec {
         objects: context
             .objects
@@ -167,6 +173,7 @@ fn validate(cx: &mut Context<'_>) {
         let Some(resource) = ResourceRegistry::builtin().by_type(api_version, kind) else {
             continue;
         };
+
         object["metadata"]["namespace"] = json!(cx.options.namespace);
         let mut errors: Vec<String> = resource
             .schemas()
@@ -186,6 +193,7 @@ fn validate(cx: &mut Context<'_>) {
                     .map(ToString::to_string),
             );
         }
+
         for error in errors {
             cx.refuse(
                 &key,
@@ -198,12 +206,11 @@ fn validate(cx: &mut Context<'_>) {
 /// Says what plain manifests lack, and what they lack in other clusters.
 fn explain_plain(cx: &mut Context<'_>, has_unknown_images: bool) {
     let is_used = |cx: &Context<'_>, annotation: &str| {
-        let has = |metadata: &Value| metadata["annotations"][annotation].is_string();
+        let has = |object: &Value| object["metadata"]["annotations"][annotation].is_string();
         let mut objects = cx.objects.values().map(|(object, _)| object);
-        objects.any(|it| {
-            has(&it["metadata"]) || has(&template_owner(it)["spec"]["template"]["metadata"])
-        })
+        objects.any(|object| has(object) || pod_template(object).is_some_and(has))
     };
+
     let key = Key::default();
     for (annotation, meaning) in ONLY_IN_ORLOP {
         if is_used(cx, annotation) {

@@ -1,4 +1,5 @@
-//! The variables of an App in the cluster, and the revision that changes them (docs/adr/079-variables.md).
+//! The variables of an App in the cluster, and the revision that changes them
+//! (docs/adr/079-variables.md).
 
 #[cfg(test)]
 mod tests;
@@ -7,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::json::fields::text;
 use api::names::config_map_key;
-use api_typed::app::{self, App, AppSpec, ObjectId, SpecError, VARIABLES_PREFIX};
+use api_typed::app::{self, App, AppSpec, ObjectId, SpecError, VARIABLES_PREFIX, pod_template_mut};
 use compose_model::{Diagnostic, Entry, Environment, Project, Route, Usage, render};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -29,9 +30,10 @@ type Data = BTreeMap<String, Vec<u8>>;
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Variables {
-    /// Those that a user has set.
+    /// Variables that a user has set.
     pub set: BTreeMap<String, String>,
-    /// Those that Orlop has generated. One that is also set has no effect.
+    /// Variables that Orlop has generated. A generated value has no effect if the variable is also
+    /// set.
     pub generated: BTreeMap<String, String>,
     /// How the project uses variables.
     pub usage: Usage,
@@ -72,7 +74,7 @@ pub fn check_changes(changes: &Changes) -> Result<(), VariableError> {
         }
         if value
             .as_ref()
-            .is_some_and(|it| it.contains('\0') || name.len() + it.len() + 2 > 128 << 10)
+            .is_some_and(|value| value.contains('\0') || name.len() + value.len() + 2 > 128 << 10)
         {
             return Err(VariableError::InvalidValue(name.clone()));
         }
@@ -96,15 +98,10 @@ pub fn with_changes(
         .collect()
 }
 
-/// Returns the containers of an entry, also those of a CronJob.
+/// Returns the containers and init containers of an entry.
 fn containers(entry: &mut Value) -> Vec<&mut Value> {
-    let start = if entry["spec"]["jobTemplate"].is_object() {
-        "/spec/jobTemplate"
-    } else {
-        ""
-    };
-    let pod = entry
-        .pointer_mut(&format!("{start}/spec/template/spec"))
+    let pod = pod_template_mut(entry)
+        .and_then(|template| template.get_mut("spec"))
         .and_then(Value::as_object_mut);
     let lists = pod
         .into_iter()
@@ -130,21 +127,25 @@ fn environment_of(
         .ok_or_else(|| VariableError::NeedsDeployment(format!("the Secret {name} is missing")))
 }
 
-/// Restarts the workloads that have `depends_on.restart` on a replaced one. `before` has the same entries.
+/// Restarts the workloads that have `depends_on.restart` on a replaced workload. `before` has the
+/// same entries.
 fn restart_dependents(spec: &mut AppSpec, before: &AppSpec, now: &str) -> Result<(), SpecError> {
     let mut replaced = BTreeSet::new();
     for workload in before.workloads()? {
         let Some(entry) = spec
             .objects
             .iter_mut()
-            .find(|it| ObjectId::of(it) == workload.id)
+            .find(|entry| ObjectId::of(entry) == workload.id)
         else {
             continue;
         };
-        let followed = text(&workload.entry["metadata"]["annotations"][RESTARTS_AFTER]);
+
+        let followed = workload.annotation(RESTARTS_AFTER).unwrap_or_default();
         if *entry == *workload.entry
             && !app::is_stopped(entry)
-            && followed.split(',').any(|it| replaced.contains(it))
+            && followed
+                .split(',')
+                .any(|service| replaced.contains(service))
         {
             app::restart(entry, now);
         }
@@ -155,7 +156,8 @@ fn restart_dependents(spec: &mut AppSpec, before: &AppSpec, now: &str) -> Result
     Ok(())
 }
 
-/// Returns the variables that can set the path of a route, such as `PREFIX` in `SERVICE_URL_WEB_81=${PREFIX}`.
+/// Returns the variables that can set the path of a route, such as `PREFIX` in
+/// `SERVICE_URL_WEB_81=${PREFIX}`.
 fn path_variables(usage: &Usage, routes: &[Route]) -> Vec<String> {
     let used = usage.names();
     let mut names = Vec::new();
@@ -174,7 +176,8 @@ fn path_variables(usage: &Usage, routes: &[Route]) -> Vec<String> {
     names
 }
 
-/// Returns whether a container is a `pre_start` hook that sets `key` itself. `prefix` precedes the index in its name.
+/// Returns whether a container is a `pre_start` hook that sets `key` itself. `prefix` precedes the
+/// index in its name.
 fn is_set_by_hook(environment: &Environment, container: &Value, prefix: &str, key: &str) -> bool {
     let name = text(&container["name"]);
     let mut hooks = environment.pre_start_keys.iter().enumerate();
@@ -200,7 +203,7 @@ impl Variables {
                 .filter(|(name, _)| !selected.has_label(&service_label(name)));
             usage
                 .services
-                .extend(others.map(|(name, it)| (name.clone(), it.clone())));
+                .extend(others.map(|(name, environment)| (name.clone(), environment.clone())));
         }
 
         let used = usage.names();
@@ -213,14 +216,18 @@ impl Variables {
             .any(|name| name.starts_with("SERVICE_SUPABASE"));
         let inputs = generated
             .keys()
-            .filter(|it| host_variable(it).is_some() || (has_tokens && *it == JWT_SECRET));
-        let entries = usage.services.values().flat_map(|it| &it.entries);
+            .filter(|name| host_variable(name).is_some() || (has_tokens && *name == JWT_SECRET));
+        let entries = usage
+            .services
+            .values()
+            .flat_map(|environment| &environment.entries);
         let unusual = entries
             .filter(|(key, _)| !config_map_key(key).is_empty())
-            .flat_map(|(key, it)| it.names(key));
+            .flat_map(|(key, entry)| entry.names(key));
         let paths = path_variables(&usage, &project.routes);
         let elsewhere = Vec::from_iter(inputs.cloned().chain(unusual).chain(paths));
         usage.elsewhere.extend(elsewhere);
+
         Self {
             set: options.overrides.clone(),
             generated,
@@ -251,7 +258,9 @@ impl Variables {
 
     /// Returns whether the value of a variable reaches anything.
     pub fn uses(&self, name: &str) -> bool {
-        let passes_on = |it: &Environment| it.takes_all && !it.entries.contains_key(name);
+        let passes_on = |environment: &Environment| {
+            environment.takes_all && !environment.entries.contains_key(name)
+        };
         self.usage.services.values().any(passes_on) || self.usage.names().contains(name)
     }
 
@@ -275,7 +284,8 @@ impl Variables {
 
     /// Returns the revision that runs with changed variables, and the Secrets that it adds.
     ///
-    /// `secrets` has the data of those that run, `key` is that of the hashes, and `now` the time as text.
+    /// `secrets` has the data of the Secrets in use, `key` is the key of the hashes, and `now` the
+    /// time as text.
     ///
     /// # Errors
     /// If a variable is also used outside of environments, or is required and loses its value.
@@ -298,6 +308,7 @@ impl Variables {
         next.usage
             .from_files
             .retain(|name, _| !changes.contains_key(name));
+
         let before = self.values();
         let values = next.values();
         let is_changed = |name: &&String| before.get(*name) != values.get(*name);
@@ -326,18 +337,21 @@ impl Variables {
         let mut all: Vec<&mut Value> = spec.objects.iter_mut().flat_map(containers).collect();
         for (service, environment) in &self.usage.services {
             let own = object_name(service);
-            let Some(main) = all.iter().find(|it| it["name"] == own.as_str()) else {
+            let Some(main) = all
+                .iter()
+                .find(|container| container["name"] == own.as_str())
+            else {
                 continue;
             };
             let current = environment_of(main, secrets)?;
             let updates = Self::updates(environment, changes, &values)?;
 
             let hooks = format!("{own}-pre-start-");
-            for container in all
-                .iter_mut()
-                .filter(|it| it["name"] == own.as_str() || text(&it["name"]).starts_with(&hooks))
-            {
-                // A stored revision may lack `pre_start_keys`, so a value that differs from the service's also stays.
+            for container in all.iter_mut().filter(|container| {
+                container["name"] == own.as_str() || text(&container["name"]).starts_with(&hooks)
+            }) {
+                // A stored revision may lack `pre_start_keys`, so a value that differs from the
+                // service's also stays.
                 let mut data = environment_of(container, secrets)?;
                 for (key, value) in &updates {
                     if !is_set_by_hook(environment, container, &hooks, key)
@@ -349,9 +363,9 @@ impl Variables {
                 }
 
                 if data.is_empty() {
-                    container
-                        .as_object_mut()
-                        .and_then(|fields| fields.remove("envFrom"));
+                    if let Some(fields) = container.as_object_mut() {
+                        fields.remove("envFrom");
+                    }
                 } else if data != environment_of(container, secrets)? {
                     let secret = HashedSecret::new(
                         name,
@@ -364,6 +378,7 @@ impl Variables {
                 }
             }
         }
+
         restart_dependents(&mut spec, &unchanged, now)?;
         if spec.objects != unchanged.objects {
             spec.repeat_tasks(app, &|_| true);

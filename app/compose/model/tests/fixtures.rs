@@ -3,7 +3,7 @@
 //!
 //! A case starts with `=== title`, and an optional line `$ VARIABLE=value --flag value service`.
 //! Each file starts with `--- path`, in the directory `/shop`. After `>>>` come the error, or the
-//! warnings and the values. These values, and whether there is an error, are those of
+//! warnings and the values. These values, and whether there is an error, match
 //! `docker compose config --format json` 5.5.
 
 #![cfg(unix)]
@@ -132,7 +132,7 @@ fn describe(project: &Project) -> String {
     for (name, service) in entries(&printed["services"]) {
         let keys = entries(&service)
             .into_iter()
-            .filter(|it| !it.1.is_null() && it.1 != json!({"default": null}));
+            .filter(|(_, value)| !value.is_null() && *value != json!({"default": null}));
         lines.extend(keys.map(|(key, value)| format!("{name}.{key}: {value}\n")));
     }
     for section in ["networks", "volumes", "secrets", "configs"] {
@@ -153,8 +153,10 @@ fn projects_load_as_in_docker() {
         expected,
     } in cases()
     {
-        let found = load(&options, &files)
-            .map_or_else(|error| format!("error: {error}\n"), |it| describe(&it));
+        let found = load(&options, &files).map_or_else(
+            |error| format!("error: {error}\n"),
+            |project| describe(&project),
+        );
         assert_eq!(found, expected, "{title}");
     }
 }
@@ -174,7 +176,7 @@ fn the_printed_yaml_is_the_same_project() {
         files.insert("/shop/printed.yaml".into(), project.to_yaml());
         (options.files, options.profiles) = (vec!["printed.yaml".into()], vec!["*".into()]);
         assert_eq!(
-            load(&options, &files).map(|it| it.to_json()),
+            load(&options, &files).map(|printed| printed.to_json()),
             Ok(project.to_json()),
             "{title}"
         );
@@ -205,7 +207,11 @@ secrets:
     let project = load(&shop(), &files).unwrap();
     let web = &project.services["web"];
     assert_eq!(
-        Vec::from_iter(web.volumes.iter().map(|it| it.relative_source.clone())),
+        Vec::from_iter(
+            web.volumes
+                .iter()
+                .map(|mount| mount.relative_source.clone())
+        ),
         [Some("./data".into()), None]
     );
     assert_eq!(

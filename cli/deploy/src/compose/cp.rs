@@ -1,4 +1,5 @@
-//! `compose cp`: copies files to and from the containers of a service, with the rules of `docker cp`.
+//! `compose cp`: copies files to and from the containers of a service, with the rules of
+//! `docker cp`.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -64,7 +65,8 @@ pub async fn run(arguments: &CpArgs, project: &ProjectArgs, connection: &GlobalA
     }
     .to_words();
     for (pod, name) in replicas {
-        // Docker copies as root. Here that can be forbidden, and without capabilities root may do less than the owner.
+        // Docker copies as root. Here that can be forbidden, and without capabilities root may do
+        // less than the owner.
         let mut container = Container {
             session: &deployed.session,
             pod,
@@ -72,7 +74,7 @@ pub async fn run(arguments: &CpArgs, project: &ProjectArgs, connection: &GlobalA
             prefix: &as_root,
         };
         let dropped = container_of(pod, service)
-            .and_then(|it| it.pointer("/securityContext/capabilities/drop/0"));
+            .and_then(|spec| spec.pointer("/securityContext/capabilities/drop/0"));
         if dropped.is_some() || container.test("-d", "/").await.is_err() {
             container.prefix = &[];
         }
@@ -87,7 +89,8 @@ pub async fn run(arguments: &CpArgs, project: &ProjectArgs, connection: &GlobalA
     Ok(())
 }
 
-/// Splits `SERVICE:PATH`. Returns `None` for a local path, which can have a colon after a slash or a leading dot.
+/// Splits `SERVICE:PATH`. Returns `None` for a local path, which can have a colon after a slash or
+/// a leading dot.
 fn in_service(argument: &str) -> Option<(&str, &str)> {
     let is_local = argument.starts_with('.') || Path::new(argument).is_absolute();
     argument

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 
 use api::json::fields::items;
-use api_typed::app::{APP_LABEL, App, AppSpec, ObjectId, SERVICE_LABEL, template_owner};
+use api_typed::app::{
+    APP_LABEL, App, AppObjects, AppSpec, ObjectId, PodOwner, SERVICE_LABEL, pod_template,
+};
 use api_typed::object::Object as _;
 use clap::Args;
 use client::params::ListParams;
@@ -26,7 +28,8 @@ pub struct Deployed {
     pub session: CliSession,
     /// The App.
     pub app: App,
-    /// The revision that its objects have. After an automatic rollback, that is not the `spec` of the App.
+    /// The revision that its objects have. After an automatic rollback, that is not the `spec` of
+    /// the App.
     pub spec: AppSpec,
 }
 
@@ -34,7 +37,12 @@ pub struct Deployed {
 #[derive(Args, Debug)]
 pub struct TerminalArgs {
     /// Connect stdin to the command
-    #[arg(short, long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true, action = clap::ArgAction::Set, value_name = "BOOL")]
+    #[arg(short, long, value_name = "BOOL", action = clap::ArgAction::Set, num_args = 0..=1)]
+    #[arg(
+        default_value_t = true,
+        default_missing_value = "true",
+        require_equals = true
+    )]
     pub interactive: bool,
     /// Do not allocate a terminal. Default: one is allocated if stdin and stdout are terminals
     #[arg(short = 'T', long = "no-tty", alias = "no-TTY")]
@@ -51,7 +59,8 @@ pub fn belongs_to(container: &str, service: &str) -> bool {
         || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with("-pre-start-"))
 }
 
-/// Returns the service of a container in a pod or a template, as the Compose file spells it if that is known.
+/// Returns the service of a container in a pod or a template, as the Compose file spells it if that
+/// is known.
 pub fn service_of<'a>(pod: &'a Value, container: &'a str) -> &'a str {
     let labels =
         [SERVICE_LABEL, ONE_OFF_LABEL].map(|label| pod["metadata"]["labels"][label].as_str());
@@ -66,7 +75,7 @@ pub fn service_of<'a>(pod: &'a Value, container: &'a str) -> &'a str {
 pub fn container_of<'a>(pod: &'a Value, service: &str) -> Option<&'a Value> {
     items(&pod["spec"]["containers"])
         .iter()
-        .find(|it| belongs_to(text_at(it, "/name"), service))
+        .find(|container| belongs_to(text_at(container, "/name"), service))
 }
 
 /// Returns whether `compose run` has created the pod.
@@ -80,24 +89,40 @@ pub fn templates(spec: &AppSpec) -> impl Iterator<Item = &Value> {
         .objects
         .iter()
         .filter(|entry| ObjectId::of(entry).has_pods());
-    workloads.map(|entry| &template_owner(entry)["spec"]["template"])
+    workloads.filter_map(pod_template)
 }
 
-/// Returns the pod template that has a service.
-pub fn template_of<'a>(spec: &'a AppSpec, service: &str) -> Result<&'a Value> {
-    templates(spec)
-        .find(|template| container_of(template, service).is_some())
-        .ok_or_else(|| {
-            let names = templates(spec).flat_map(|template| {
-                items(&template["spec"]["containers"])
-                    .iter()
-                    .map(move |it| service_of(template, text_at(it, "/name")))
+/// Reads the objects of a revision.
+///
+/// # Errors
+/// If an entry is unreadable.
+pub fn parse_objects(spec: &AppSpec) -> Result<AppObjects<'_>> {
+    AppObjects::parse(spec).map_err(|error| Error::Message(error.to_string()))
+}
+
+/// Returns the entry whose pods have the container of a service.
+///
+/// # Errors
+/// If an entry is unreadable, or the service is not deployed.
+pub fn find_service<'a>(spec: &'a AppSpec, service: &str) -> Result<PodOwner<'a>> {
+    let objects = parse_objects(spec)?;
+    let mut deployed = BTreeSet::new();
+    for owner in objects.pod_owners() {
+        for container in owner.main_containers() {
+            if belongs_to(&container.name, service) {
+                return Ok(owner.clone());
+            }
+            deployed.insert(match owner.pod_label(SERVICE_LABEL) {
+                Some(label) if belongs_to(&container.name, label) => label,
+                _ => container.name.as_str(),
             });
-            let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(", ");
-            Error::Message(format!(
-                "the service {service} is not deployed; the deployed ones are: {names}"
-            ))
-        })
+        }
+    }
+
+    let names = Vec::from_iter(deployed).join(", ");
+    message(format!(
+        "the service {service} is not deployed; the deployed ones are: {names}"
+    ))
 }
 
 /// Splits `SERVICE [--] [COMMAND]...`.
@@ -109,17 +134,18 @@ pub fn service_and_command(words: &[String]) -> (&str, &[String]) {
     }
 }
 
-/// Returns the variables of `--env`. As in Docker, one without `=` has the value that `local` returns, or is left out.
+/// Returns the variables of `--env`. As in Docker, a variable without `=` has the value that
+/// `local` returns, or is left out.
 pub fn variables(
     flags: &[String],
     local: impl Fn(&str) -> Option<String>,
 ) -> Result<Vec<(&str, String)>> {
     let mut variables = Vec::new();
     for flag in flags {
-        let (name, value) = flag.split_once('=').map_or_else(
-            || (flag.as_str(), local(flag)),
-            |it| (it.0, Some(it.1.into())),
-        );
+        let (name, value) = match flag.split_once('=') {
+            Some((name, value)) => (name, Some(value.to_owned())),
+            None => (flag.as_str(), local(flag)),
+        };
         if name.is_empty() || name.starts_with('-') {
             return message("--env needs the name of a variable: NAME=VALUE");
         }
@@ -157,6 +183,7 @@ impl Deployed {
                  project with `orlop compose -p NAME`"
             ));
         };
+
         let status = app.status.clone().unwrap_or_default();
         if let Some(failure) = status.failure() {
             report!("warning: {failure}. For the cause, run: orlop why app/{name} -n {namespace}");
@@ -232,8 +259,8 @@ mod tests {
             objects: vec![entry],
             ..AppSpec::default()
         };
-        assert!(template_of(&spec, "my_db").is_ok() && template_of(&spec, "backup").is_ok());
-        let error = template_of(&spec, "my").unwrap_err().to_string();
+        assert!(find_service(&spec, "my_db").is_ok() && find_service(&spec, "backup").is_ok());
+        let error = find_service(&spec, "my").unwrap_err().to_string();
         assert_eq!(
             error,
             "the service my is not deployed; the deployed ones are: backup, my_db"

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use admin_commands::plan_output::PlanOutputArgs;
-use api::json::fields::items;
 use api_typed::anonymous_volume::ANONYMOUS_LABEL;
-use api_typed::app::{APP_LABEL, App, ObjectId};
+use api_typed::app::{APP_LABEL, App, ObjectId, pod_inputs};
 use api_typed::object::{Object as _, TypedObject};
 use clap::Args;
 use client::core::object::ObjectRef;
@@ -36,7 +35,8 @@ use crate::record::{self, Record};
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Delete the App of the project with its pods and revisions. Its volumes and its namespace are kept
+/// Delete the App of the project with its pods and revisions. Its volumes and its namespace are
+/// kept
 #[derive(Args, Debug)]
 pub struct DownArgs {
     /// Also delete the named and the anonymous volumes of the project, with their data
@@ -154,7 +154,8 @@ pub async fn run(
     Ok(())
 }
 
-/// Returns a warning if the App has the name of the local project, but was deployed from what looks like another one.
+/// Returns a warning if the App has the name of the local project, but was deployed from what looks
+/// like another one.
 async fn other_project(
     project: &ProjectArgs,
     target: &Target,
@@ -218,7 +219,8 @@ fn plan_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, reason_to_keep: Op
     }
 }
 
-/// Returns the names of the claims that the App declares, or else the Compose file. `None` if there is neither.
+/// Returns the names of the claims that the App declares, or else the Compose file. `None` if there
+/// is neither.
 fn declared_claims(
     app: Option<&App>,
     load: impl FnOnce() -> anyhow::Result<Project>,
@@ -234,11 +236,8 @@ fn declared_claims(
 
 /// Fails if a pod that is not deleted with the App has the claim.
 fn check_unused(claim: &str, app: &str, pods: &[Value]) -> Result<()> {
-    let has_claim = |pod: &&Value| {
-        items(&pod["spec"]["volumes"])
-            .iter()
-            .any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim)
-    };
+    let id = ObjectId::new("", PersistentVolumeClaim::KIND, claim);
+    let has_claim = |pod: &&Value| pod_inputs(pod).contains(&id);
     match pods
         .iter()
         .filter(|pod| pod["metadata"]["labels"][APP_LABEL] != app)
@@ -341,7 +340,8 @@ impl DownArgs {
             )
         } else if declared.is_none() {
             Some(
-                "no App or Compose file declares it; `orlop delete pvc` deletes it, or --volumes with the project's --file",
+                "no App or Compose file declares it; `orlop delete pvc` deletes it, or --volumes \
+                 with the project's --file",
             )
         } else if declared.is_some_and(|names| !names.contains(claim.name())) {
             Some("the project no longer declares it; `orlop delete pvc` deletes it")
@@ -350,7 +350,8 @@ impl DownArgs {
         }
     }
 
-    /// Returns the grace period for a pod that is being deleted with a longer one. With 0, its containers could outlive it.
+    /// Returns the grace period for a pod that is being deleted with a longer one. With 0, its
+    /// containers could outlive it.
     fn shorter_grace_period(&self, pod: &Value) -> Option<i64> {
         let seconds = i64::from(self.timeout?).max(1);
         (pod["metadata"]["deletionGracePeriodSeconds"].as_i64()? > seconds).then_some(seconds)
@@ -371,7 +372,10 @@ mod tests {
 
     #[test]
     fn only_named_volumes_are_deleted_and_only_on_request() {
-        let entry = |name: &str| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}});
+        let entry = |name: &str| {
+            let metadata = json!({"name": name});
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata})
+        };
         let app = App::new(
             "shop",
             AppSpec {
@@ -381,8 +385,8 @@ mod tests {
         );
         let mut directory = entry("data");
         directory["metadata"]["annotations"][directory_core::DIRECTORY] = json!("./data");
-        let claims: [PersistentVolumeClaim; 3] =
-            [entry("db"), directory, entry("old")].map(|it| serde_json::from_value(it).unwrap());
+        let claims: [PersistentVolumeClaim; 3] = [entry("db"), directory, entry("old")]
+            .map(|claim| serde_json::from_value(claim).unwrap());
         let deleted = |line: &str, app: Option<&App>, file: Option<&str>| {
             let path: PathBuf = std::env::temp_dir().join("compose.yaml");
             let files = BTreeMap::from_iter(file.map(|text| (path, text.to_owned())));
@@ -393,9 +397,9 @@ mod tests {
                 ..Options::default()
             };
             let declared = declared_claims(app, || Ok(compose_model::load(&options, &files)?));
-            claims.each_ref().map(|it| {
+            claims.each_ref().map(|claim| {
                 parse::<DownArgs>(line)
-                    .reason_to_keep(it, declared.as_ref())
+                    .reason_to_keep(claim, declared.as_ref())
                     .is_none()
             })
         };
@@ -478,8 +482,8 @@ mod tests {
     #[test]
     fn claim_of_a_foreign_pod_is_refused() {
         let volumes = json!([{"persistentVolumeClaim": {"claimName": "db"}}]);
-        let pods =
-            [json!({"metadata": {"labels": {APP_LABEL: "blog"}}, "spec": {"volumes": volumes}})];
+        let spec = json!({"containers": [], "volumes": volumes});
+        let pods = [json!({"metadata": {"labels": {APP_LABEL: "blog"}}, "spec": spec})];
         assert!(check_unused("db", "shop", &pods).is_err());
         assert!(
             check_unused("db", "blog", &pods).is_ok()

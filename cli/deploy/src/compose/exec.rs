@@ -10,7 +10,7 @@ use kubectl::pod_lookup::container_status;
 use serde_json::Value;
 
 use super::deployed::{
-    Deployed, TerminalArgs, container_of, is_one_off, service_and_command, template_of, variables,
+    Deployed, TerminalArgs, container_of, find_service, is_one_off, service_and_command, variables,
 };
 use crate::project::ProjectArgs;
 
@@ -47,7 +47,7 @@ pub struct ExecArgs {
     terminal: TerminalArgs,
 }
 
-/// Runs `compose exec`. The exit status is that of the command.
+/// Runs `compose exec`, and exits with the status of the command.
 pub async fn run(
     arguments: &ExecArgs,
     project: &ProjectArgs,
@@ -78,15 +78,15 @@ pub async fn run(
     }
 }
 
-/// Returns the running replicas of a service from the one with the number `first` on, each with the name of its
-/// container. Fails if there is none.
+/// Returns the running replicas of a service from the one with the number `first` on, each with the
+/// name of its container. Fails if there is none.
 pub(super) fn replicas<'a>(
     deployed: &Deployed,
     pods: &'a [Value],
     service: &str,
     first: u16,
 ) -> Result<Vec<(&'a Value, &'a str)>> {
-    template_of(&deployed.spec, service)?;
+    find_service(&deployed.spec, service)?;
     let mut running = running(pods, service);
     match running.len() {
         0 => message(format!(
@@ -111,7 +111,8 @@ fn running<'a>(pods: &'a [Value], service: &str) -> Vec<(&'a Value, &'a str)> {
         .filter(|(pod, name)| container_status(pod, name)["state"]["running"].is_object())
         .collect();
 
-    // A replica of a StatefulSet has its own volumes, so it must keep its number when its pod is replaced.
+    // A replica of a StatefulSet has its own volumes, so it must keep its number when its pod is
+    // replaced.
     running.sort_by_key(|(pod, _)| {
         pod["metadata"]["labels"][POD_INDEX]
             .as_str()

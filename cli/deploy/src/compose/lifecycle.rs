@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use api::component::json::is_terminal;
 use api::json::fields::{entries, text};
-use api_typed::app::{App, ObjectId, STOPPED, Workload, WorkloadState, is_stopped};
+use api_typed::app::{App, ObjectId, STOPPED, Workload, WorkloadState, is_stopped, pod_template};
 use clap::Args;
 use compose_core::{BY_COMMAND, Operation};
 use jiff::Timestamp;
@@ -118,9 +118,10 @@ pub async fn run(
 /// not be ready.
 async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App) -> Result<()> {
     let mut stopped = written.spec.workloads()?;
-    stopped.retain(|workload| workload.entry["metadata"]["annotations"][STOPPED] == BY_COMMAND);
+    stopped.retain(|workload| workload.annotation(STOPPED) == Some(BY_COMMAND));
     let grace_period = |workload: &Workload<'_>| {
-        workload.entry["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_u64()
+        let seconds = workload.pod_spec()?.termination_grace_period_seconds?;
+        u64::try_from(seconds).ok()
     };
     let limit = TIMEOUT.saturating_add(Duration::from_secs(
         stopped.iter().filter_map(grace_period).max().unwrap_or(0),
@@ -183,9 +184,9 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    stopped
-        .iter()
-        .for_each(|workload| print_result(&format!("{} is stopped", workload.service)));
+    for workload in &stopped {
+        print_result(&format!("{} is stopped", workload.service));
+    }
     for name in cron_jobs {
         print_result(&format!(
             "{name} starts no more runs; one that has begun goes on"
@@ -196,10 +197,9 @@ async fn wait_until_stopped(session: &CliSession, target: &Target, written: &App
 
 /// Returns whether a pod belongs to a workload, and has not ended.
 fn runs(pod: &Value, workload: &Workload<'_>) -> bool {
-    let spec = &workload.entry["spec"];
-    let labels = spec
-        .pointer("/selector/matchLabels")
-        .unwrap_or(&spec["template"]["metadata"]["labels"]);
+    let template = pod_template(workload.entry).unwrap_or(&Value::Null);
+    let selector = workload.entry.pointer("/spec/selector/matchLabels");
+    let labels = selector.unwrap_or(&template["metadata"]["labels"]);
     let metadata = &pod["metadata"];
     text(&metadata["name"]).starts_with(&format!("{}-", workload.id.name))
         && entries(labels).all(|(name, value)| metadata["labels"][name] == *value)

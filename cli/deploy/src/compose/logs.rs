@@ -12,7 +12,7 @@ use kubectl::logs::pod_set::{self, Selection};
 use kubectl::logs::search::{Search, UNSUPPORTED, parse_time};
 use kubectl::{pod_lookup, report};
 
-use super::deployed::{Deployed, ONE_OFF_LABEL, belongs_to, template_of, templates};
+use super::deployed::{Deployed, ONE_OFF_LABEL, belongs_to, find_service, templates};
 use crate::project::ProjectArgs;
 
 /// Print the logs of the services
@@ -152,14 +152,12 @@ impl LogsArgs {
     /// Returns the label selector of the pods that have the services. Fails if one of them is not
     /// deployed.
     fn selector(&self, app: &str, spec: &AppSpec) -> Result<String> {
-        let templates: Vec<_> = self
+        let owners: Vec<_> = self
             .services
             .iter()
-            .map(|service| template_of(spec, service))
+            .map(|service| find_service(spec, service))
             .collect::<Result<_>>()?;
-        let labels = templates
-            .iter()
-            .map(|template| template["metadata"]["labels"][SERVICE_LABEL].as_str());
+        let labels = owners.iter().map(|owner| owner.pod_label(SERVICE_LABEL));
         let labels = labels
             .collect::<Option<Vec<_>>>()
             .filter(|labels| !labels.is_empty());

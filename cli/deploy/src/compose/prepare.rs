@@ -78,7 +78,8 @@ pub async fn run(
     required.builds.retain(|_| build.is_some());
     required.images.retain(|_, _| build.is_none());
 
-    // The first question is about the files with variables, which can be part of the URL of a context.
+    // The first question is about the files with variables, which can be part of the URL of a
+    // context.
     if build.is_some() {
         access::confirm(&mut deployment, &[]).await?;
     }
@@ -92,9 +93,9 @@ pub async fn run(
     }
     let images = Images::find(&deployment, builds, &required.images).await?;
     let stored = images.store(&mut deployment).await?;
-    stored
-        .values()
-        .for_each(|image| progress(&flags, &image.reference));
+    for image in stored.values() {
+        progress(&flags, &image.reference);
+    }
 
     // A deployment finds a build by its tag. Without an App, it resolves the other images anyway.
     if build.is_none() && deployment.state.app.is_some() {

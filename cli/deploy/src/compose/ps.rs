@@ -5,23 +5,25 @@ use std::io::Write as _;
 
 use api::component::json::is_terminal;
 use api::json::fields::items;
-use api_typed::app::{
-    APP_LABEL, App, AppObjects, AppSpec, PodOwner, SERVICE_LABEL, is_stopped, pod_template,
-};
+use api_typed::app::{APP_LABEL, App, AppSpec, PodOwner, SERVICE_LABEL, is_stopped, pod_template};
 use api_typed::idle::is_scaled_to_zero;
 use api_typed::object::Object as _;
 use clap::{Args, ValueEnum};
 use client::params::ListParams;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kubectl::client_config::{GlobalArgs, text_at};
-use kubectl::error::{Error, Result};
+use kubectl::error::Result;
 use kubectl::pod_lookup::container_status;
 use kubectl::{pod_lookup, tabwriter};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::deployed::{Deployed, belongs_to, container_of, is_one_off, service_of, template_of};
+use super::deployed::{
+    Deployed, belongs_to, container_of, find_service, is_one_off, parse_objects, service_of,
+};
 use crate::project::ProjectArgs;
 
 /// List the containers of the services
@@ -30,7 +32,7 @@ pub struct PsArgs {
     /// Services. Default: all
     #[arg(value_name = "SERVICE")]
     names: Vec<String>,
-    /// Also show containers that have ended, and those of `run`
+    /// Also show containers that have ended, and the containers of `run`
     #[arg(short, long)]
     all: bool,
     /// Only containers in this state; can be repeated
@@ -82,8 +84,9 @@ struct Row<'a> {
 pub async fn run(arguments: &PsArgs, project: &ProjectArgs, connection: &GlobalArgs) -> Result<()> {
     let deployed = Deployed::open(project, connection).await?;
     for service in &arguments.names {
-        template_of(&deployed.spec, service)?;
+        find_service(&deployed.spec, service)?;
     }
+
     let session = &deployed.session;
     let pods = deployed.pods().await?;
     let params = ListParams::all().labels(format!("{APP_LABEL}={}", deployed.app.name()));
@@ -110,14 +113,14 @@ fn rows<'a>(
     deployments: &[Deployment],
     now: Timestamp,
 ) -> Result<Vec<Row<'a>>> {
+    let objects = parse_objects(spec)?;
     let mut rows = Vec::new();
     for pod in pods {
         for container in items(&pod["spec"]["containers"]) {
-            rows.push(row(spec, pod, container, now));
+            rows.push(row(objects.services(), pod, container, now));
         }
     }
 
-    let objects = AppObjects::parse(spec).map_err(|error| Error::Message(error.to_string()))?;
     for owner in objects.pod_owners() {
         let Some(template) = pod_template(owner.entry) else {
             continue;
@@ -135,7 +138,7 @@ fn rows<'a>(
                 rows.push(Row {
                     state,
                     status,
-                    ..row(spec, template, container, now)
+                    ..row(objects.services(), template, container, now)
                 });
             }
         }
@@ -174,7 +177,7 @@ fn state_without_pod(
     }
 }
 
-fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp) -> Row<'a> {
+fn row<'a>(services: &[Service], pod: &'a Value, container: &'a Value, now: Timestamp) -> Row<'a> {
     let name = text_at(container, "/name");
     let status = container_status(pod, name);
     let current = &status["state"];
@@ -186,6 +189,7 @@ fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp)
     };
     let exit_code = ended["exitCode"].as_i64().unwrap_or(0);
     let exit = format!("({exit_code}) {} ago", since(&ended["finishedAt"], now));
+
     let is_ready = status["ready"] == true;
     let mut health = "";
     let (state, mut text) = if is_terminal(pod) && ended.is_null() {
@@ -239,6 +243,7 @@ fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp)
             ),
         )
     };
+
     if let Some(count) = status["restartCount"].as_u64().filter(|count| *count > 0) {
         text.push_str(&format!(", restarts: {count}"));
     }
@@ -256,7 +261,7 @@ fn row<'a>(spec: &AppSpec, pod: &'a Value, container: &'a Value, now: Timestamp)
         } else {
             exit_code
         },
-        ports: ports(spec, pod, container),
+        ports: ports(services, pod, container),
         is_one_off: is_one_off(pod),
     }
 }
@@ -271,35 +276,49 @@ fn since(time: &Value, now: Timestamp) -> String {
     )
 }
 
-/// Returns the ports of a container, the published ones as `8080->80/tcp`.
-fn ports(spec: &AppSpec, pod: &Value, container: &Value) -> String {
-    let service = &pod["metadata"]["labels"][SERVICE_LABEL];
-    let balancers = spec.objects.iter().filter(|entry| {
-        entry["spec"]["type"] == "LoadBalancer"
-            && !service.is_null()
-            && entry["spec"]["selector"][SERVICE_LABEL] == *service
-    });
-    let published: Vec<&Value> = balancers
-        .flat_map(|entry| items(&entry["spec"]["ports"]))
-        .collect();
-    let protocol = |port: &Value| {
-        port["protocol"]
-            .as_str()
-            .unwrap_or("TCP")
-            .to_ascii_lowercase()
+/// Returns the ports of the load balancers that select a Compose service.
+fn published_ports<'a>(services: &'a [Service], label: &str) -> Vec<&'a ServicePort> {
+    let mut ports = Vec::new();
+    for spec in services.iter().flat_map(|service| &service.spec) {
+        if spec.type_.as_deref() == Some("LoadBalancer")
+            && let Some(selector) = &spec.selector
+            && selector
+                .get(SERVICE_LABEL)
+                .is_some_and(|selected| selected == label)
+        {
+            ports.extend(spec.ports.iter().flatten());
+        }
+    }
+    ports
+}
+
+/// Returns the ports of a container. A published port has the form `8080->80/tcp`.
+fn ports(services: &[Service], pod: &Value, container: &Value) -> String {
+    let published = match pod["metadata"]["labels"][SERVICE_LABEL].as_str() {
+        Some(label) => published_ports(services, label),
+        None => Vec::new(),
     };
+
     let mut all = Vec::new();
     for port in items(&container["ports"]) {
-        let target = format!("{}/{}", port["containerPort"], protocol(port));
-        let own = published.iter().filter(|outer| {
-            outer["targetPort"] == port["containerPort"] && protocol(outer) == protocol(port)
-        });
-        let outside: Vec<&Value> = own
-            .map(|outer| &outer["port"])
-            .chain(port.get("hostPort"))
-            .collect();
-        all.extend(outside.iter().map(|number| format!("{number}->{target}")));
-        all.extend(outside.is_empty().then_some(target));
+        let number = &port["containerPort"];
+        let protocol = port["protocol"].as_str().unwrap_or("TCP");
+        let mut outside = Vec::new();
+        for outer in &published {
+            if let Some(IntOrString::Int(target)) = outer.target_port
+                && *number == target
+                && outer.protocol.as_deref().unwrap_or("TCP") == protocol
+            {
+                outside.push(i64::from(outer.port));
+            }
+        }
+        outside.extend(port["hostPort"].as_i64());
+
+        let target = format!("{number}/{}", protocol.to_ascii_lowercase());
+        all.extend(outside.iter().map(|outer| format!("{outer}->{target}")));
+        if outside.is_empty() {
+            all.push(target);
+        }
     }
     all.join(", ")
 }
@@ -328,12 +347,14 @@ impl PsArgs {
             let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
             return names.into_iter().flat_map(|name| [name, "\n"]).collect();
         }
+
         if self.format == "json" {
             return rows
                 .iter()
                 .map(|row| serde_json::json!(row).to_string() + "\n")
                 .collect();
         }
+
         let mut table = "NAME\tSERVICE\tIMAGE\tNODE\tSTATUS\tPORTS\n".to_owned();
         for row in &rows {
             let cells = [
@@ -393,9 +414,9 @@ mod tests {
         api_typed::app::stop(&mut objects[4], "stop");
         objects.push(deployment("seed"));
         let ports = json!([{"port": 8080, "targetPort": 80}]);
-        objects.push(
-            json!({"spec": {"type": "LoadBalancer", "selector": {SERVICE_LABEL: "web"}, "ports": ports}}),
-        );
+        let selector = json!({SERVICE_LABEL: "web"});
+        let balancer = json!({"type": "LoadBalancer", "selector": selector, "ports": ports});
+        objects.push(json!({"apiVersion": "v1", "kind": "Service", "spec": balancer}));
         let mut idle = deployment("admin");
         idle["spec"]["replicas"] = json!(0);
         idle["metadata"]["annotations"][SCALED_TO_ZERO] =

@@ -23,12 +23,13 @@ use kubectl::{foreground, pod_lookup, report};
 use serde_json::{Value, json};
 
 use self::settings::Settings;
-use super::deployed::{ONE_OFF_LABEL, TerminalArgs, service_and_command, template_of};
+use super::deployed::{ONE_OFF_LABEL, TerminalArgs, find_service, service_and_command};
 use crate::project::ProjectArgs;
 
 /// Run a command in a new pod with the image, variables, volumes and networks of a service
 ///
-/// They are those of the Compose file, also if it is not deployed. Without a file, they are those that are deployed.
+/// The settings come from the Compose file, also if it is not deployed. Without a file, they come
+/// from the deployed App.
 #[derive(Args, Debug)]
 #[command(after_help = examples(&[
     ("Run a command, and delete its pod afterwards", "orlop compose run --rm web python manage.py check"),
@@ -63,7 +64,8 @@ pub struct RunArgs {
     /// User to run the command as, by name or number
     #[arg(short, long, value_name = "USER[:GROUP]")]
     user: Option<String>,
-    /// Run the command also if the services that it depends on are not deployed; they are never started
+    /// Run the command also if the services that it depends on are not deployed; they are never
+    /// started
     #[arg(long)]
     no_deps: bool,
     /// No effect: the image is always built if its files have changed
@@ -76,7 +78,7 @@ pub struct RunArgs {
     terminal: TerminalArgs,
 }
 
-/// Runs `compose run`. The exit status is that of the command.
+/// Runs `compose run`, and exits with the status of the command.
 pub async fn run(
     arguments: &RunArgs,
     project: &ProjectArgs,
@@ -94,15 +96,16 @@ pub async fn run(
     let tty = !arguments.detach && arguments.terminal.has_tty();
     let id = format!("{:08x}", rand::random::<u32>());
     let mut pod = pod::one_off(app.as_ref(), spec, arguments, tty, &id)?;
-    let template = template_of(spec, service_and_command(&arguments.words).0)?;
-    let dependents = objects::dependents(&pod, template, spec, secrets);
+    let owner = find_service(spec, service_and_command(&arguments.words).0)?;
+    let dependents = objects::dependents(&pod, &owner, spec, secrets);
     if !dependents.is_empty() {
         // They need the UID of the pod as their owner, and the pod must not start without them.
         pod["spec"]["schedulingGates"] = json!([{"name": ONE_OFF_LABEL}]);
     }
     create_claims(&settings, &pod).await?;
 
-    // Signals are caught from here on, but do not cancel the creation: its result says what must be deleted.
+    // Signals are caught from here on, but do not cancel the creation: its result says what must be
+    // deleted.
     let mut signals = Signals::new()?;
     let client = &session.client;
     let namespace = session.namespace.as_str();
@@ -174,7 +177,8 @@ async fn create(
         .await
 }
 
-/// Creates the claims of volumes that are not deployed. They stay, and a later deployment uses them.
+/// Creates the claims of volumes that are not deployed. They stay, and a later deployment uses
+/// them.
 async fn create_claims(settings: &Settings, pod: &Value) -> Result<()> {
     let Settings {
         session, app, spec, ..
@@ -217,7 +221,8 @@ async fn create_dependents(
     Ok(())
 }
 
-/// Waits for the command. Sets `may_run` unless the pod shows that the command has not started, or has ended.
+/// Waits for the command. Sets `may_run` unless the pod shows that the command has not started, or
+/// has ended.
 async fn follow(
     settings: &Settings,
     arguments: &RunArgs,

@@ -16,13 +16,15 @@ use crate::source::Selection;
 pub struct UpArgs {
     #[command(flatten)]
     selected: ServiceFlags,
-    /// No effect: the services always run in the background. `orlop compose logs -f` follows their output
+    /// No effect: the services always run in the background. `orlop compose logs -f` follows their
+    /// output
     #[arg(short, long)]
     detach: bool,
     /// No effect: images are always built if their files have changed
     #[arg(long)]
     build: bool,
-    /// No effect: services that the project no longer has are always removed, unless services are named
+    /// No effect: services that the project no longer has are always removed, unless services are
+    /// named
     #[arg(long)]
     remove_orphans: bool,
     /// No effect: nodes pull images without output

@@ -81,7 +81,9 @@ fn summarize(mut files: LocalFiles) -> Result<(LocalFiles, String)> {
     }
     let mut tree = files.checkout.files.clone();
     if is_small {
-        tree.values_mut().for_each(|entry| entry.mtime = 0);
+        for entry in tree.values_mut() {
+            entry.mtime = 0;
+        }
     }
     Ok((files, Digest::of(&serde_json::to_vec(&tree)?).to_string()))
 }

@@ -35,8 +35,8 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    /// Asks while the rollout runs, and warns once of each root cause. Causes in other objects, such as a Service that
-    /// a pod cannot reach, can only be found while the pod exists.
+    /// Asks while the rollout runs, and warns once of each root cause. Causes in other objects,
+    /// such as a Service that a pod cannot reach, can only be found while the pod exists.
     pub async fn collect(&self) -> Infallible {
         let mut reported = BTreeSet::new();
         loop {

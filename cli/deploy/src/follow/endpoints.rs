@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use acme_core::source::CONDITION;
 use anyhow::{Context as _, Result, bail, ensure};
-use api_typed::app::{AppSpec, ObjectId, Url, urls};
+use api_typed::app::{AppObjects, AppSpec, Url, urls};
 use api_typed::load_balancer;
 use api_typed::object::Object as _;
 use futures::future::join_all;
@@ -35,25 +35,23 @@ enum Endpoint {
 }
 
 /// Returns the endpoints of a revision, with one URL for each host, which has its shortest path.
-fn endpoints(spec: &AppSpec) -> Vec<Endpoint> {
-    let mut ingresses = Vec::new();
-    let mut services = Vec::new();
-    for object in &spec.objects {
-        let id = ObjectId::of(object);
-        if id.is("", "Service") && object["spec"]["type"] == "LoadBalancer" {
-            services.push(Endpoint::LoadBalancer(id.name));
-        } else if id.is("networking.k8s.io", "Ingress") {
-            ingresses.push(object);
+fn endpoints(objects: &AppObjects<'_>) -> Vec<Endpoint> {
+    let mut endpoints = Vec::new();
+    for (ingress, url) in urls(objects.ingresses()) {
+        endpoints.push(Endpoint::Host(ingress, url));
+    }
+    for service in objects.services() {
+        if let Some(spec) = &service.spec
+            && spec.type_.as_deref() == Some("LoadBalancer")
+        {
+            endpoints.push(Endpoint::LoadBalancer(service.name().to_owned()));
         }
     }
-    urls(&ingresses)
-        .into_iter()
-        .map(|(ingress, url)| Endpoint::Host(ingress, url))
-        .chain(services)
-        .collect()
+    endpoints
 }
 
-/// Prints each endpoint as soon as it is reachable. Returns whether all were within `--url-timeout`.
+/// Prints each endpoint as soon as it is reachable. Returns whether all were within
+/// `--url-timeout`.
 pub async fn print(target: &Target, spec: &AppSpec, flags: &RolloutArgs) -> bool {
     // Any of them may need a stopped service.
     let mut flags = flags.clone();
@@ -62,7 +60,13 @@ pub async fn print(target: &Target, spec: &AppSpec, flags: &RolloutArgs) -> bool
     }
     let flags = &flags;
 
-    let all = endpoints(spec);
+    let all = match AppObjects::parse(spec) {
+        Ok(objects) => endpoints(&objects),
+        Err(error) => {
+            report!("error: the addresses of the App are unknown: {error}");
+            return false;
+        }
+    };
     join_all(all.iter().map(|endpoint| endpoint.print(target, flags)))
         .await
         .into_iter()
@@ -86,6 +90,7 @@ fn published_ports(service: &Service) -> Result<Vec<String>> {
     if let Some(condition) = load_balancer::ready_condition(service) {
         ensure!(condition.status == "True", "{}", condition.message);
     }
+
     let ports = service
         .spec
         .iter()
@@ -130,13 +135,16 @@ impl Endpoint {
             print_result(&format!("{name} (not checked)"));
             return true;
         }
+
         let start = Instant::now();
         let mut interval = INTERVALS.0;
         let mut shown = String::new();
         loop {
             let cause = match self.check(target).await {
                 Ok(lines) => {
-                    lines.iter().for_each(|line| print_result(line));
+                    for line in &lines {
+                        print_result(line);
+                    }
                     return true;
                 }
                 Err(error) => format!("{error:#}"),
@@ -167,6 +175,7 @@ impl Endpoint {
             }
             Self::Host(name, url) => (name, url),
         };
+
         let ingress: Ingress = client.get(namespace, name).await?;
         let listed = ingress
             .status
@@ -179,6 +188,7 @@ impl Endpoint {
             .iter()
             .filter_map(|address| address.ip.as_ref()?.parse().ok())
             .collect();
+
         let problem = if url.has_tls {
             certificate_problem(&ingress)
         } else {
@@ -189,9 +199,11 @@ impl Endpoint {
             probe::check(url, &addresses, problem.is_none()).await,
             problem,
         ) {
-            (Ok(warnings), _) => warnings
-                .iter()
-                .for_each(|warning| report!("warning: {warning}")),
+            (Ok(warnings), _) => {
+                for warning in warnings {
+                    report!("warning: {warning}");
+                }
+            }
             (Err(_), Some(problem)) => bail!(problem),
             (Err(error), None) => return Err(error),
         }
@@ -212,10 +224,12 @@ mod tests {
             objects: vec![compose_core::ingress("web", "web", 80, &hosts, None)],
             ..Default::default()
         };
-        let urls = endpoints(&spec).into_iter().map(|endpoint| match endpoint {
-            Endpoint::Host(_, url) => format!("{url} {}", url.is_pattern()),
-            Endpoint::LoadBalancer(name) => name,
-        });
+        let urls = endpoints(&AppObjects::parse(&spec).unwrap())
+            .into_iter()
+            .map(|endpoint| match endpoint {
+                Endpoint::Host(_, url) => format!("{url} {}", url.is_pattern()),
+                Endpoint::LoadBalancer(name) => name,
+            });
         let expected = [
             "https://*.example.com true",
             "https://shop.example.com false",

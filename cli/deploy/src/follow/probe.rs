@@ -1,7 +1,7 @@
 //! Requests a URL at the addresses of the gateway.
 //!
-//! Its name may still lead to another server, whose answer says nothing about the App. So DNS decides only if this host
-//! cannot connect to these addresses, as behind NAT.
+//! Its name may still lead to another server, whose answer says nothing about the App. So DNS
+//! decides only if this host cannot connect to these addresses, as behind NAT.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -29,7 +29,8 @@ enum Problem {
     Broken(String),
 }
 
-/// Checks that a URL answers, and returns warnings. With `is_issued`, this host need not know the certificate's issuer.
+/// Checks that a URL answers, and returns warnings. With `is_issued`, this host need not know the
+/// certificate's issuer.
 pub async fn check(url: &Url, addresses: &[IpAddr], is_issued: bool) -> Result<Vec<String>> {
     let port = if url.has_tls { 443 } else { 80 };
     let sockets: Vec<_> = addresses
@@ -66,7 +67,8 @@ pub async fn check(url: &Url, addresses: &[IpAddr], is_issued: bool) -> Result<V
     })
 }
 
-/// Returns a warning if a name may not lead to the gateway. `resolved` is `None` if DNS has not answered.
+/// Returns a warning if a name may not lead to the gateway. `resolved` is `None` if DNS has not
+/// answered.
 fn dns_warning(host: &str, resolved: Option<&[IpAddr]>, gateway: &[IpAddr]) -> Option<String> {
     let list = |addresses: &[IpAddr]| {
         addresses
@@ -85,7 +87,8 @@ fn dns_warning(host: &str, resolved: Option<&[IpAddr]>, gateway: &[IpAddr]) -> O
         )),
         Some(found) if found.iter().any(|address| gateway.contains(address)) => None,
         Some(found) => Some(format!(
-            "{host} has the address {}, and the gateway has {own}; correct the name, unless that forwards to the gateway",
+            "{host} has the address {}, and the gateway has {own}; correct the name, unless that \
+             forwards to the gateway",
             list(found)
         )),
     }
@@ -177,7 +180,8 @@ async fn request(url: &Url, address: Option<SocketAddr>, verifies: bool) -> Resu
     })?;
     let status = response.status();
     if status == StatusCode::NOT_FOUND {
-        // Error ignored: the gateway's own 404 always has its body, so this one is the application's.
+        // Error ignored: the gateway's own 404 always has its body, so this one is the
+        // application's.
         let body = response.chunk().await.ok().flatten().unwrap_or_default();
         if body.starts_with(Failure::NoRoute.to_string().as_bytes()) {
             return Err(Problem::Broken(

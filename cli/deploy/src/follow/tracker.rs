@@ -191,7 +191,8 @@ mod tests {
     use super::*;
     use crate::test_arguments::app;
 
-    /// Returns the status with revisions from 1. The phases of those with the App's content start with `*`.
+    /// Returns the status with revisions from 1. The phases of those with the App's content start
+    /// with `*`.
     fn status(generation: i64, phases: &str, ready: &str) -> Value {
         let revisions = phases.split(' ').zip(1..).map(|(phase, number)| {
             let digest = if phase.starts_with('*') {

@@ -123,7 +123,8 @@ impl Objects {
                 .and_then(Value::as_object_mut)
             {
                 annotations.remove(LAST_APPLIED);
-                // On a Secret, it would say what the user has confirmed for an App of this namespace.
+                // On a Secret, it would say what the user has confirmed for an App of this
+                // namespace.
                 annotations.remove(record::ANNOTATION);
             }
         }
@@ -221,7 +222,8 @@ impl Objects {
         (images, private)
     }
 
-    /// Returns the specification and its Secrets. `images` has the pinned reference for each one that is written.
+    /// Returns the specification and its Secrets. `images` has the pinned reference for each one
+    /// that is written.
     pub fn into_spec(
         mut self,
         app: &str,
@@ -361,7 +363,7 @@ spec:
                 old.iter()
                     .zip(&new)
                     .filter(|(old, new)| old != new)
-                    .map(|(it, _)| ObjectId::of(it).kind),
+                    .map(|(entry, _)| ObjectId::of(entry).kind),
             )
         };
         assert_eq!(changed("PASSWORD"), ["Secret", "Deployment"]);

@@ -109,9 +109,12 @@ pub(super) fn all(
 fn addresses(observation: &Observation, objects: &[ObjectId]) -> Vec<String> {
     let ids = objects.iter().filter(|id| id.is::<Ingress>());
     // Error ignored: the gaps of the applications name it.
-    let ingresses: Vec<&Value> = ids
-        .filter_map(|id| observation.get(INGRESSES, &id.namespace, &id.name).ok()?)
+    let stored = ids.filter_map(|id| observation.get(INGRESSES, &id.namespace, &id.name).ok()?);
+    // Error ignored: the API server stores only Ingresses that can be decoded.
+    let ingresses: Vec<Ingress> = stored
+        .filter_map(|object| app::decode_entry(object).ok())
         .collect();
+
     let is_link = |url: &Url| {
         !url.is_pattern() && is_dns1123_subdomain(&url.host) && url.path.starts_with('/')
     };

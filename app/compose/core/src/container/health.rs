@@ -23,7 +23,8 @@ const DECLARED_WAIT: i64 = 120;
 /// Seconds to wait for a port that only the image names. Many services never open that port.
 const IMAGE_WAIT: i64 = 10;
 
-/// The healthcheck of a service, completed with that of its image. Durations are in seconds.
+/// The healthcheck of a service, completed with the healthcheck of its image. Durations are in
+/// seconds.
 pub(crate) struct Healthcheck {
     command: Vec<String>,
     interval: i32,
@@ -36,7 +37,8 @@ pub(crate) struct Healthcheck {
 /// Returns whether `healthcheck` turns all probes off.
 pub(crate) fn is_disabled(member: &Member<'_>) -> bool {
     let healthcheck = member.service.healthcheck.as_ref();
-    healthcheck.is_some_and(|it| it.disable || it.test.first().is_some_and(|it| it == "NONE"))
+    healthcheck
+        .is_some_and(|check| check.disable || check.test.first().is_some_and(|form| form == "NONE"))
 }
 
 /// Returns the startup probe and the readiness probe: the healthcheck, or else the routed port.
@@ -48,6 +50,7 @@ pub(super) fn probes(member: &Member<'_>, kind: Kind) -> Option<(Value, Value)> 
         }
         probe
     };
+
     if let Some(check) = Healthcheck::of(member, kind) {
         let handler = json!({"exec": {"command": escaped(&check.command)}});
         let startup = probe(&handler, check.start_interval, check.timeout, i32::MAX);
@@ -56,6 +59,7 @@ pub(super) fn probes(member: &Member<'_>, kind: Kind) -> Option<(Value, Value)> 
             probe(&handler, check.interval, check.timeout, check.retries),
         ));
     }
+
     // Without a probe, an update would send requests to a pod that does not listen yet.
     let port = member.http_port?;
     if is_disabled(member) {
@@ -123,7 +127,7 @@ pub(crate) fn await_ports(
 }
 
 impl Healthcheck {
-    /// Returns `None` if there is none, or if it is that of an unknown image.
+    /// Returns `None` if there is no healthcheck, or if only an unknown image could have it.
     pub fn of(member: &Member<'_>, kind: Kind) -> Option<Self> {
         let service = member.service;
         let config = member.image.config.as_ref();
@@ -133,6 +137,7 @@ impl Healthcheck {
         {
             return None;
         }
+
         let own = service.healthcheck.clone().unwrap_or_default();
         let image = config
             .and_then(|config| config.healthcheck.clone())
@@ -156,6 +161,7 @@ impl Healthcheck {
             }
             _ => return None,
         };
+
         let duration = |own: Option<Duration>, nanos: i64, default: Duration| {
             let choices = [
                 own.unwrap_or_default(),
@@ -164,7 +170,7 @@ impl Healthcheck {
             seconds(
                 choices
                     .into_iter()
-                    .find(|it| !it.is_zero())
+                    .find(|choice| !choice.is_zero())
                     .unwrap_or(default),
             )
         };

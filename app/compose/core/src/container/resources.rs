@@ -17,7 +17,8 @@ const SMALL_MEMORY: i64 = 16 << 20;
 const DEFAULT_PERIOD: i64 = 100_000;
 const SHARES_PER_CORE: i64 = 1024;
 
-pub(super) fn of(cx: &mut Context<'_>, service: &Service, template: &mut Template) -> Value {
+/// Returns `resources` of the container of a service.
+pub(super) fn translate(cx: &mut Context<'_>, service: &Service, template: &mut Template) -> Value {
     let resources = service
         .deploy
         .as_ref()

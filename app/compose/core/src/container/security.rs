@@ -14,7 +14,7 @@ use crate::template::Template;
 const BIND_CAPABILITY: &str = "NET_BIND_SERVICE";
 
 /// Returns `securityContext`, and the options that Kubernetes has no fields for.
-pub(super) fn of(
+pub(super) fn translate(
     cx: &mut Context<'_>,
     service: &Service,
     is_alone: bool,
@@ -167,12 +167,13 @@ pub(super) fn restrict(
     context: &mut Value,
 ) {
     let is_required = cx.inputs.cluster.is_restricted;
-    let previous = items(&template.previous(cx)["spec"]["template"]["spec"]["containers"]);
-    if !is_required
-        && !previous
-            .iter()
-            .any(|container| container["securityContext"]["runAsNonRoot"] == true)
-    {
+    let previous = template.previous(cx).map(|owner| owner.main_containers());
+    let was_restricted = previous
+        .into_iter()
+        .flatten()
+        .flat_map(|container| &container.security_context)
+        .any(|context| context.run_as_non_root == Some(true));
+    if !is_required && !was_restricted {
         return;
     }
 

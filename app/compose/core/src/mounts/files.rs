@@ -1,4 +1,5 @@
-//! `secrets` and `configs`. Both become Secrets, because a config can contain the values of variables.
+//! `secrets` and `configs`. Both become Secrets, because a config can contain the values of
+//! variables.
 
 use std::collections::BTreeMap;
 

@@ -80,10 +80,9 @@ fn add_changed_fields(name: &str, old: &Value, new: &Value, fields: &mut BTreeSe
             }
         }
         (Value::Array(before), Value::Array(after)) if !is_whole && before.len() == after.len() => {
-            before
-                .iter()
-                .zip(after)
-                .for_each(|(old, new)| add_changed_fields(name, old, new, fields));
+            for (old, new) in before.iter().zip(after) {
+                add_changed_fields(name, old, new, fields);
+            }
         }
         _ => drop(fields.insert(name.to_owned())),
     }

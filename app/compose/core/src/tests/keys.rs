@@ -9,7 +9,8 @@ use crate::keys::{Support, TABLE};
 use crate::translate::run;
 use crate::{Inputs, LocalPath};
 
-/// Returns all that a user can observe, other than line numbers. `None` if the loader rejects the document.
+/// Returns all that a user can observe, other than line numbers. `None` if the loader rejects the
+/// document.
 fn observe(document: &Value) -> Option<String> {
     let project = try_load(DIRECTORY, &document.to_string()).ok()?;
     let mut inputs = Inputs::default();
@@ -53,7 +54,11 @@ fn each_key_makes_a_difference() {
             collect(value, section, &format!("/{section}"), &mut keys);
         }
         for (row, pointer) in keys {
-            if covered.contains(&row) || TABLE.get(&row).is_none_or(|it| *it == Support::Harmless) {
+            if covered.contains(&row)
+                || TABLE
+                    .get(&row)
+                    .is_none_or(|support| *support == Support::Harmless)
+            {
                 continue;
             }
             let mut without = document.clone();

@@ -65,7 +65,7 @@ fn deploy_project(project: &Project, set: &str) -> (Variables, AppSpec, BTreeMap
         translation
             .secrets
             .into_iter()
-            .map(|it| (it.name, it.data))
+            .map(|secret| (secret.name, secret.data))
             .collect(),
     )
 }

@@ -1,7 +1,7 @@
 //! The objects that the pod of `compose run` needs besides those that are deployed.
 
-use api::json::fields::items;
-use api_typed::app::{AppSpec, ObjectId};
+use api::json::fields::entries;
+use api_typed::app::{AppSpec, ObjectId, PodOwner, pod_inputs};
 use client::core::object::RestMapping;
 use compose_core::HashedSecret;
 use k8s_openapi::Resource as _;
@@ -13,40 +13,38 @@ use serde_json::{Value, json};
 /// Label of a pod of `compose run` with a random value, by which its NetworkPolicies select it.
 pub const RUN_LABEL: &str = "app.orlop.dev/run";
 
-/// Returns the claim that a volume of a pod refers to, if it is one of the objects.
-pub fn claim_of<'a>(spec: &'a AppSpec, volume: &Value) -> Option<&'a Value> {
-    let name = &volume["persistentVolumeClaim"]["claimName"];
-    spec.objects
-        .iter()
-        .find(|entry| ObjectId::of(entry).is_claim() && entry["metadata"]["name"] == *name)
-}
-
-/// Returns the claims of a pod that are not deployed. An empty claim must not replace a deployed one that is gone.
+/// Returns the claims of a pod that are not deployed. An empty claim must not replace a deployed
+/// one that is gone.
 pub fn new_claims<'a>(
     pod: &Value,
     spec: &'a AppSpec,
     deployed: Option<&AppSpec>,
 ) -> Vec<&'a Value> {
-    let is_new =
-        |volume: &&Value| deployed.is_none_or(|deployed| claim_of(deployed, volume).is_none());
-    items(&pod["spec"]["volumes"])
-        .iter()
-        .filter(is_new)
-        .filter_map(|volume| claim_of(spec, volume))
-        .collect()
+    let mut claims = Vec::new();
+    for id in pod_inputs(pod) {
+        let is_deployed = deployed.is_some_and(|deployed| deployed.entry(&id).is_some());
+        if id.is_claim() && !is_deployed {
+            claims.extend(spec.entry(&id));
+        }
+    }
+    claims
 }
 
-/// Returns what is deleted with a pod: its Secrets, and a copy of each NetworkPolicy that selects its template.
+/// Returns what is deleted with a pod: its Secrets, and a copy of each NetworkPolicy that selects
+/// its template.
 ///
-/// The policies themselves may not be deployed, and would then also change what reaches the pods that run.
+/// The policies themselves may not be deployed, and would then also change what reaches the pods
+/// that run.
 pub fn dependents(
     pod: &Value,
-    template: &Value,
+    owner: &PodOwner<'_>,
     spec: &AppSpec,
     secrets: &[HashedSecret],
 ) -> Vec<(RestMapping, Value)> {
-    let text = pod.to_string();
-    let used = secrets.iter().filter(|secret| text.contains(&secret.name));
+    let inputs = pod_inputs(pod);
+    let used = secrets
+        .iter()
+        .filter(|secret| inputs.contains(&ObjectId::new("", Secret::KIND, &secret.name)));
     let mut objects: Vec<_> = used
         .map(|secret| (RestMapping::of::<Secret>(), secret.to_object()))
         .collect();
@@ -66,11 +64,8 @@ pub fn dependents(
         .iter()
         .filter(|entry| entry["kind"] == NetworkPolicy::KIND)
     {
-        let mut labels = policy["spec"]["podSelector"]["matchLabels"]
-            .as_object()
-            .into_iter()
-            .flatten();
-        if labels.all(|(name, value)| template["metadata"]["labels"][name] == *value) {
+        let mut labels = entries(&policy["spec"]["podSelector"]["matchLabels"]);
+        if labels.all(|(name, value)| owner.pod_label(name) == value.as_str()) {
             let mut copy = policy.clone();
             copy["metadata"]["name"] = json!(format!("{}-{id}", text_at(policy, "/metadata/name")));
             copy["spec"]["podSelector"] = json!({"matchLabels": {RUN_LABEL: id}});
@@ -97,11 +92,13 @@ mod tests {
         };
         let secrets =
             ["web", "db"].map(|name| HashedSecret::new("shop", name, b"key", Default::default()));
-        let template = json!({"metadata": {"labels": {"back": "true"}}});
+        let entry = json!({"kind": "Pod", "metadata": {"labels": {"back": "true"}}});
         let volumes = json!([{"secret": {"secretName": secrets[0].name}}]);
-        let pod = json!({"metadata": {"labels": {RUN_LABEL: "1f"}}, "spec": {"volumes": volumes}});
+        let metadata = json!({"labels": {RUN_LABEL: "1f"}});
+        let pod = json!({"kind": "Pod", "metadata": metadata, "spec": {"volumes": volumes}});
 
-        let found = dependents(&pod, &template, &spec, &secrets);
+        let owner = PodOwner::parse(&entry).unwrap().unwrap();
+        let found = dependents(&pod, &owner, &spec, &secrets);
         let names = found
             .iter()
             .map(|(_, object)| text_at(object, "/metadata/name"));
@@ -115,14 +112,17 @@ mod tests {
 
     #[test]
     fn only_claims_that_were_never_deployed_are_created() {
-        let claim = |name: &str| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}});
+        let claim = |name: &str| {
+            let metadata = json!({"name": name});
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata})
+        };
         let spec = |names: &[&str]| AppSpec {
             objects: names.iter().map(|name| claim(name)).collect(),
             ..AppSpec::default()
         };
         let volumes = ["data", "dumps", "external"]
             .map(|name| json!({"persistentVolumeClaim": {"claimName": name}}));
-        let pod = json!({"spec": {"volumes": volumes}});
+        let pod = json!({"kind": "Pod", "spec": {"volumes": volumes}});
         assert_eq!(
             new_claims(
                 &pod,

@@ -1,24 +1,23 @@
 //! The pod of `compose run`.
 
-use api::json::fields::items;
 use api_typed::annotations::{CONTAINER_OPTIONS, OWN_NAMES};
 use api_typed::anonymous_volume::ANONYMOUS_LABEL;
-use api_typed::app::{App, AppSpec, MAY_COMPLETE, SERVICE_LABEL};
+use api_typed::app::{App, AppObjects, AppSpec, MAY_COMPLETE, PodOwner, SERVICE_LABEL};
 use api_typed::container_options::PodOptions;
-use api_typed::object::controller_reference;
+use api_typed::object::{Object as _, controller_reference};
 use compose_core::{NO_ENTRYPOINT, escaped, object_name};
-use kubectl::client_config::text_at;
+use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, EnvVar, PodSpec, Volume};
 use kubectl::error::{Error, Result, message};
-use kubectl::printers::remove_fields;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::RunArgs;
-use super::objects::{RUN_LABEL, claim_of};
+use super::objects::RUN_LABEL;
 use crate::compose::deployed::{
-    ONE_OFF_LABEL, belongs_to, container_of, service_and_command, template_of, variables,
+    ONE_OFF_LABEL, belongs_to, find_service, parse_objects, service_and_command, variables,
 };
 
-/// Returns a pod with only the container of the service. It gets no requests, and is deleted with the App.
+/// Returns a pod with only the container of the service. It gets no requests, and is deleted with
+/// the App.
 pub fn one_off(
     app: Option<&App>,
     spec: &AppSpec,
@@ -27,160 +26,182 @@ pub fn one_off(
     id: &str,
 ) -> Result<Value> {
     let service = service_and_command(&arguments.words).0;
-    let template = template_of(spec, service)?;
-    let Some(main) = template["metadata"]["labels"][SERVICE_LABEL].as_str() else {
+    let owner = find_service(spec, service)?;
+    let Some(main) = owner.pod_label(SERVICE_LABEL) else {
         return message(format!(
             "{service} is not from a Compose file; use `orlop debug POD --copy-to NAME`"
         ));
     };
-    let mut container = container_of(template, service).cloned().unwrap_or_default();
-    let name = text_at(&container, "/name").to_owned();
-    if name != object_name(main) {
-        return message(format!(
-            "{service} uses the network of {main}, which a new pod cannot join; use `orlop compose exec {service}`"
-        ));
-    }
-    remove_fields(
-        &mut container,
-        "",
-        &[
-            "restartPolicy",
-            "ports",
-            "startupProbe",
-            "readinessProbe",
-            "livenessProbe",
-        ],
-    );
-    let has_entrypoint = template["metadata"]["annotations"][NO_ENTRYPOINT].is_null();
+    let name = object_name(main);
+    let mut containers = owner.main_containers().iter();
+    let mut container = match containers.find(|container| belongs_to(&container.name, service)) {
+        Some(container) if container.name == name => container.clone(),
+        _ => {
+            return message(format!(
+                "{service} uses the network of {main}, which a new pod cannot join; use \
+                 `orlop compose exec {service}`"
+            ));
+        }
+    };
+
+    // The container runs the command once, and serves nothing.
+    container.restart_policy = None;
+    container.ports = None;
+    container.startup_probe = None;
+    container.readiness_probe = None;
+    container.liveness_probe = None;
+    let has_entrypoint = owner.pod_annotation(NO_ENTRYPOINT).is_none();
     set_process(&mut container, arguments, has_entrypoint)?;
     let stdin = arguments.terminal.interactive && !arguments.detach;
-    (container["stdin"], container["stdinOnce"], container["tty"]) =
-        (json!(stdin), json!(stdin), json!(tty));
+    container.stdin = Some(stdin);
+    container.stdin_once = Some(stdin);
+    container.tty = Some(tty);
 
-    let mut pod = template.clone();
-    let steps = items(&template["spec"]["initContainers"]).iter();
-    pod["spec"]["initContainers"] = steps
-        .filter(|it| belongs_to(text_at(it, "/name"), main))
-        .cloned()
-        .collect();
-    pod["spec"]["containers"] = json!([container]);
-    pod["spec"]["volumes"] = volumes(spec, template);
-    pod["spec"]["restartPolicy"] = json!("Never");
-    remove_fields(&mut pod, "/metadata/annotations", &[MAY_COMPLETE]);
-    // These keep replicas apart. The pod must fit beside them.
-    remove_fields(&mut pod["spec"], "", &["topologySpreadConstraints"]);
-    if let Some(affinity) = pod.pointer_mut("/spec/affinity") {
-        remove_fields(affinity, "", &["podAntiAffinity"]);
-    }
-    // In `compose run db psql -h db`, the name of the service must lead to the running service.
-    if let Some(annotations) = pod.pointer_mut("/metadata/annotations") {
-        remove_fields(annotations, "", &[OWN_NAMES]);
-    }
-    if pod["spec"]["hostname"] == name {
-        remove_fields(&mut pod["spec"], "", &["hostname"]);
-    }
-    set_options(&mut pod, &name, arguments)?;
+    let mut pod = owner.to_pod();
+    let pod_spec = pod.spec.get_or_insert_default();
+    run_alone(pod_spec, container);
+    pod_spec.volumes = Some(volumes(&parse_objects(spec)?, &owner));
 
-    (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
-    let metadata = &mut pod["metadata"];
+    let metadata = &mut pod.metadata;
     match &arguments.name {
-        Some(given) => metadata["name"] = json!(given),
-        None => metadata["generateName"] = json!(format!("{name}-run-")),
+        Some(given) => metadata.name = Some(given.clone()),
+        None => metadata.generate_name = Some(format!("{name}-run-")),
     }
-    metadata["ownerReferences"] = app
-        .into_iter()
-        .map(|app| json!(controller_reference(app)))
-        .collect();
-    metadata["labels"][ONE_OFF_LABEL] = json!(main);
-    metadata["labels"][RUN_LABEL] = json!(id);
+    metadata.owner_references = app.map(|app| vec![controller_reference(app)]);
+
+    let annotations = metadata.annotations.get_or_insert_default();
+    let options = container_options(&owner, &name, arguments)?;
+    annotations.insert(CONTAINER_OPTIONS.to_owned(), options.to_string());
+    annotations.remove(MAY_COMPLETE);
+    // In `compose run db psql -h db`, the name of the service must lead to the running service.
+    annotations.remove(OWN_NAMES);
+    if pod_spec.hostname.as_ref() == Some(&name) {
+        pod_spec.hostname = None;
+    }
+
+    let labels = metadata.labels.get_or_insert_default();
+    labels.insert(ONE_OFF_LABEL.to_owned(), main.to_owned());
+    labels.insert(RUN_LABEL.to_owned(), id.to_owned());
     // Services and workloads select their pods by this label.
-    remove_fields(&mut metadata["labels"], "", &[SERVICE_LABEL]);
-    Ok(pod)
+    labels.remove(SERVICE_LABEL);
+
+    api_typed::json::to_value(&pod)
+        .map_err(|error| Error::Message(format!("cannot encode the pod: {error}")))
 }
 
-/// Returns the volumes of a template. As in Docker, the anonymous ones are new, and are deleted with the pod.
-fn volumes(spec: &AppSpec, template: &Value) -> Value {
-    let empty = |name: &Value| json!({"name": name, "emptyDir": {}});
-    let shared =
-        items(&template["spec"]["volumes"])
-            .iter()
-            .map(|volume| match claim_of(spec, volume) {
-                Some(claim) if claim["metadata"]["labels"][ANONYMOUS_LABEL].is_string() => {
-                    empty(&volume["name"])
-                }
-                _ => volume.clone(),
-            });
+/// Makes a pod run one container with its `pre_start` steps, once.
+fn run_alone(pod: &mut PodSpec, container: Container) {
+    if let Some(steps) = &mut pod.init_containers {
+        steps.retain(|step| belongs_to(&step.name, &container.name));
+    }
+    pod.containers = vec![container];
+    pod.restart_policy = Some("Never".to_owned());
 
-    let workloads = spec
-        .objects
-        .iter()
-        .filter(|entry| entry["spec"]["template"] == *template);
-    let of_replicas =
-        workloads.flat_map(|workload| items(&workload["spec"]["volumeClaimTemplates"]));
-    shared
-        .chain(of_replicas.map(|claim| empty(&claim["metadata"]["name"])))
-        .collect()
+    // These settings keep replicas apart. The pod must fit beside the replicas.
+    pod.topology_spread_constraints = None;
+    if let Some(affinity) = &mut pod.affinity {
+        affinity.pod_anti_affinity = None;
+    }
+}
+
+/// Returns the volumes of the pod. As in Docker, anonymous volumes are new, and are deleted
+/// with the pod.
+fn volumes(objects: &AppObjects<'_>, owner: &PodOwner<'_>) -> Vec<Volume> {
+    let empty = |name: &str| Volume {
+        name: name.to_owned(),
+        empty_dir: Some(EmptyDirVolumeSource::default()),
+        ..Volume::default()
+    };
+
+    let mut volumes = Vec::new();
+    for volume in owner.volumes() {
+        if let Some(source) = &volume.persistent_volume_claim
+            && let Some(claim) = objects.claim(&source.claim_name)
+            && claim.label(ANONYMOUS_LABEL).is_some()
+        {
+            volumes.push(empty(&volume.name));
+        } else {
+            volumes.push(volume.clone());
+        }
+    }
+
+    // As in a StatefulSet, a claim template replaces the volume with its name.
+    for claim in &owner.claim_templates {
+        volumes.retain(|volume| volume.name != claim.name());
+        volumes.push(empty(claim.name()));
+    }
+    volumes
 }
 
 /// Sets the command line, the directory and the variables.
-fn set_process(container: &mut Value, arguments: &RunArgs, has_entrypoint: bool) -> Result<()> {
+fn set_process(container: &mut Container, arguments: &RunArgs, has_entrypoint: bool) -> Result<()> {
     let command = service_and_command(&arguments.words).1;
     let entrypoint = match &arguments.entrypoint {
         Some(text) => Some(compose_model::split_words(text).ok_or_else(|| {
             Error::Message("--entrypoint has a quote that is not closed".to_owned())
         })?),
-        None => (!has_entrypoint && !command.is_empty()).then(Vec::new),
+        None if !has_entrypoint && !command.is_empty() => Some(Vec::new()),
+        None => None,
     };
     match entrypoint.map(|entrypoint| [entrypoint.as_slice(), command].concat()) {
         Some(words) if words.is_empty() => return message("an empty --entrypoint needs a command"),
         Some(words) => {
-            container["command"] = json!(escaped(&words));
-            remove_fields(container, "", &["args"]);
+            container.command = Some(escaped(&words));
+            container.args = None;
         }
         None if command.is_empty() => {}
-        None => container["args"] = json!(escaped(command)),
+        None => container.args = Some(escaped(command)),
     }
+
     if let Some(directory) = &arguments.workdir {
-        container["workingDir"] = json!(directory);
+        container.working_dir = Some(directory.clone());
     }
+    // The user of `--user` is in the container options, because it can be a name.
+    if arguments.user.is_some()
+        && let Some(context) = &mut container.security_context
+    {
+        context.run_as_user = None;
+        context.run_as_group = None;
+    }
+
     for (name, value) in variables(&arguments.env, |name| std::env::var(name).ok())? {
-        let others = items(&container["env"])
-            .iter()
-            .filter(|other| other["name"] != name)
-            .cloned();
-        let all: Value = others
-            .chain([json!({"name": name, "value": escaped(&[value]).concat()})])
-            .collect();
-        container["env"] = all;
+        let env = container.env.get_or_insert_default();
+        env.retain(|other| other.name != name);
+        env.push(EnvVar {
+            name: name.to_owned(),
+            value: Some(escaped(&[value]).concat()),
+            value_from: None,
+        });
     }
     Ok(())
 }
 
-/// Removes the options of containers that the pod lacks, and sets those of the flags.
-fn set_options(pod: &mut Value, container: &str, arguments: &RunArgs) -> Result<()> {
-    let text = pod["metadata"]["annotations"][CONTAINER_OPTIONS]
-        .as_str()
-        .unwrap_or("{}");
+/// Returns the options of the containers that the pod has, with the options that the flags set.
+fn container_options(
+    owner: &PodOwner<'_>,
+    container: &str,
+    arguments: &RunArgs,
+) -> Result<PodOptions> {
+    let text = owner.pod_annotation(CONTAINER_OPTIONS).unwrap_or("{}");
     let mut options = PodOptions::parse(text).map_err(|error| {
         Error::Message(format!(
             "cannot read the annotation {CONTAINER_OPTIONS}: {error}"
         ))
     })?;
     options.0.retain(|name, _| belongs_to(name, container));
+
     let own = options.0.entry(container.to_owned()).or_default();
     own.foreground = !arguments.detach;
     if let Some(user) = &arguments.user {
         own.user = Some(user.clone());
-        if let Some(context) = pod.pointer_mut("/spec/containers/0/securityContext") {
-            remove_fields(context, "", &["runAsUser", "runAsGroup"]);
-        }
     }
-    pod["metadata"]["annotations"][CONTAINER_OPTIONS] = json!(options.to_string());
-    Ok(())
+    Ok(options)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::test_arguments::parse;
 

@@ -1,4 +1,5 @@
-//! The settings of the service of `compose run`: those in the project's files, or else those that are deployed.
+//! The settings of the service of `compose run`: those in the project's files, or else those that
+//! are deployed.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use kubectl::report;
 use kubectl::watch_until::watch_until;
 
 use super::RunArgs;
-use crate::compose::deployed::{Deployed, service_and_command, template_of};
+use crate::compose::deployed::{Deployed, find_service, service_and_command};
 use crate::draft::Deployment;
 use crate::flags::RolloutArgs;
 use crate::project::{Disk, ProjectArgs, own_directory};
@@ -36,7 +37,8 @@ pub struct Settings {
     pub secrets: Vec<HashedSecret>,
 }
 
-/// Returns the settings, and builds the images of the service if their files have changed. The App stays as it is.
+/// Returns the settings, and builds the images of the service if their files have changed. The App
+/// stays as it is.
 pub async fn read(
     arguments: &RunArgs,
     project: &ProjectArgs,
@@ -64,8 +66,8 @@ pub async fn read(
     let mut flags = RolloutArgs::defaults()?;
     flags.consent.yes = arguments.yes;
     let mut deployment = Deployment::open(&session, name, &flags, &watcher).await?;
-    let loaded = variables::load(&mut deployment, options.clone(), &|it, disk| {
-        load(it.clone(), service, disk)
+    let loaded = variables::load(&mut deployment, options.clone(), &|options, disk| {
+        load(options.clone(), service, disk)
     })
     .await?;
     deployment.directory = own_directory(&loaded, &options);
@@ -79,7 +81,8 @@ pub async fn read(
             .await?;
     }
 
-    // With a key of their own, the Secrets have names of their own, and can be deleted with the pod.
+    // With a key of their own, the Secrets have names of their own, and can be deleted with the
+    // pod.
     deployment.state.hash_key = rand::random::<[u8; 32]>().to_vec();
     deployment.state.has_hash_key = true;
     let draft = from_compose::draft(&mut deployment, &loaded, Some(service)).await?;
@@ -131,7 +134,7 @@ fn check_deployed(arguments: &RunArgs, project: &Project, app: Option<&App>) -> 
         .context("the service is not active")?
         .depends_on;
     for (name, dependency) in dependencies {
-        let is_deployed = app.is_some_and(|app| template_of(&app.spec, name).is_ok());
+        let is_deployed = app.is_some_and(|app| find_service(&app.spec, name).is_ok());
         ensure!(
             is_deployed || !dependency.required || arguments.no_deps,
             "{service} depends on {name}, which is not deployed; run `orlop compose up {name}`, or add --no-deps"

@@ -3,7 +3,8 @@
 //! Many programs exit until another service answers, and rely on being restarted. So an exit is
 //! *early*, and no crash, while a workload that the program may need is starting. If a workload
 //! declares dependencies, it may need these. Otherwise it may need any workload that the revision
-//! starts. A workload without a probe is ready at once, so it counts as starting for another minute.
+//! starts. A workload without a probe is ready at once, so it counts as starting for another
+//! minute.
 
 use api_typed::app::{START_PERIOD, Workload, WorkloadKind, WorkloadState, stops_first};
 use api_typed::awaited_ports::AWAITED_PORTS;

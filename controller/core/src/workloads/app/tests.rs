@@ -1,4 +1,4 @@
-//! Tests of the App controller, together with those of Deployments and ReplicaSets.
+//! Tests of the App controller, together with the controllers of Deployments and ReplicaSets.
 
 mod data;
 mod exits;
@@ -108,7 +108,7 @@ impl Shop {
         let revisions = self.status().revisions;
         revisions
             .iter()
-            .map(|it| format!("{} {:?}", it.number, it.phase))
+            .map(|revision| format!("{} {:?}", revision.number, revision.phase))
             .collect::<Vec<_>>()
             .join(", ")
     }
@@ -121,9 +121,9 @@ impl Shop {
 
     /// Returns the Deployments as `NAME:IMAGE`.
     fn images(&self) -> String {
-        let show = |it: &Value| {
-            let image = &it["spec"]["template"]["spec"]["containers"][0]["image"];
-            format!("{}:{}", text(&it["metadata"]["name"]), text(image))
+        let show = |deployment: &Value| {
+            let image = &deployment["spec"]["template"]["spec"]["containers"][0]["image"];
+            format!("{}:{}", text(&deployment["metadata"]["name"]), text(image))
         };
         self.0
             .list("deployments")
@@ -247,7 +247,7 @@ fn changed_workload_is_written_by_the_first_plan_and_alone() {
     let plan = shop.0.plan::<AppController>(&Key::new("default", "shop"));
     let names: Vec<_> = plan
         .actions()
-        .map(|it| it.write.key().name.chars().take(6).collect::<String>())
+        .map(|action| action.write.key().name.chars().take(6).collect::<String>())
         .collect();
     assert_eq!(names, ["shop-2", "shop", "web"]);
 }
