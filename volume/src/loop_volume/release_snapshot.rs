@@ -18,6 +18,9 @@ use super::{Content, LoopVolume, PARTIAL, extents, list_in, lock};
 use crate::loop_device::LoopDevice;
 
 const PREFIX: &str = "release-";
+/// Number of kept files from which a volume gets no snapshot. Each return keeps a file that no
+/// quota counts, so the users of a namespace could otherwise fill the disk.
+const MAX_KEPT: usize = 8;
 
 /// Snapshot of a volume. Its file need not exist.
 #[derive(Clone, Debug)]
@@ -94,7 +97,7 @@ impl ReleaseSnapshot {
     ///
     /// # Errors
     /// `TimedOut` after the deadline, the error of `check_space` for the bytes that the snapshot
-    /// needs, or an error of the disk. No file remains then.
+    /// needs, an error of the disk, or too many kept files. No file remains then.
     pub fn take(
         &self,
         freezer: &Freezer,
@@ -103,6 +106,7 @@ impl ReleaseSnapshot {
         on_copied: &dyn Fn(),
     ) -> io::Result<()> {
         delete_all(&self.node_dir, &self.volume.id().name)?;
+        self.require_few_kept()?;
         check_space(snapshot::needed_bytes(&self.volume)?)?;
 
         // The incomplete file also tells `snapshot::recover` that a file system may be frozen.
@@ -117,6 +121,18 @@ impl ReleaseSnapshot {
             self.file.delete()?;
         }
         taken
+    }
+
+    fn require_few_kept(&self) -> io::Result<()> {
+        let id = self.volume.id();
+        let mut kept = list_in(self.volume.dir())?;
+        kept.retain(|file| id.kept_number(&file.id().name).is_some());
+        if kept.len() >= MAX_KEPT {
+            return Err(io::Error::other(
+                "the volume has too many kept files, which `orlop volume recover` lists and deletes",
+            ));
+        }
+        Ok(())
     }
 
     fn copy(&self, target: &File, freezer: &Freezer, deadline: Instant) -> io::Result<()> {
@@ -232,6 +248,17 @@ mod tests {
         let error = take(&snapshot(dir.path(), 3), Duration::ZERO).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         assert_eq!(count(), 0);
+    }
+
+    #[test]
+    fn returns_cannot_fill_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let snapshot = snapshot(dir.path(), 1);
+        for number in (0..).take(MAX_KEPT) {
+            take(&snapshot, default_timeout()).unwrap();
+            snapshot.restore(number, &|_| Ok(())).unwrap();
+        }
+        assert!(take(&snapshot, default_timeout()).is_err());
     }
 
     #[test]
