@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use api_typed::object::Object as _;
-use api_typed::pod::{is_terminal, node_name};
+use api_typed::pod::{is_ready, is_terminal, node_name};
 use api_typed::shared_volume::is_server;
 use api_typed::storage::{pod_claims, requested_bytes};
 use api_typed::volume_transfer::FILES_LABEL;
 use client::Client;
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, ListParams, Patch};
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kubectl::report;
@@ -20,6 +22,8 @@ use tokio::time::Instant;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time that a pod gets to stop, in addition to its grace period.
 const STOP_MARGIN: Duration = Duration::from_secs(120);
+/// Time that stopped pods get to become ready again.
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
 const MIB: u64 = 1 << 20;
 
 /// Returns a claim, or `None` if it does not exist.
@@ -110,15 +114,48 @@ pub async fn users(client: &Client, namespace: &str, claim: &str) -> Result<Vec<
     Ok(pods)
 }
 
+/// Returns the number of ready pods that use a claim, and that would return after a stop.
+pub(crate) async fn ready_users(client: &Client, namespace: &str, claim: &str) -> Result<usize> {
+    let mut pods = users(client, namespace, claim).await?;
+    pods.retain(|pod| is_ready(pod) && !pod.is_terminating() && returns_after_stop(pod));
+    Ok(pods.len())
+}
+
+/// Waits until a claim has `count` ready pods again after a transfer.
+pub(crate) async fn wait_for_users(
+    client: &Client,
+    namespace: &str,
+    claim: &str,
+    count: usize,
+) -> Result<()> {
+    if count > 0 {
+        report!("Waiting until the pods are ready");
+    }
+    let start = Instant::now();
+    while ready_users(client, namespace, claim).await? < count {
+        ensure!(
+            start.elapsed() < READY_TIMEOUT,
+            "the copy is complete, but the pods are not ready; see `orlop why -n {namespace}`"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn returns_after_stop(pod: &Pod) -> bool {
+    // An App owns the pods of `compose run`.
+    let owner = pod.controller().map(|owner| owner.kind.as_str());
+    !matches!(owner, None | Some(Job::KIND | "App"))
+}
+
 /// Checks that pods can be stopped without harm.
 ///
 /// # Errors
 /// If a pod belongs to a Job, or no controller would replace it.
 pub fn check_stoppable(pods: &[Pod]) -> Result<()> {
     for pod in pods {
-        let owner = pod.controller().map(|owner| owner.kind.as_str());
         ensure!(
-            pod.is_terminating() || !matches!(owner, None | Some("Job" | "App")),
+            pod.is_terminating() || returns_after_stop(pod),
             "the pod {0} uses the volume, and would not continue after a stop; wait until it \
              ends, or run `orlop delete pod {0} -n {1}`",
             pod.name(),

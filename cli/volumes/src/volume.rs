@@ -100,7 +100,10 @@ impl Volume {
             .iter()
             .filter_map(|objects| find_container(objects, service));
         let (owner, container) = found.next().with_context(|| {
-            format!("the namespace {namespace} has no service {service}; deploy it first, or select its namespace with -n")
+            format!(
+                "the namespace {namespace} has no service {service}; deploy it first, or \
+                 select its namespace with -n"
+            )
         })?;
         let advice = format!("name a claim that `orlop get pvc -n {namespace}` lists");
         ensure!(

@@ -101,7 +101,7 @@ def test_anonymous_volume_is_replaced_only_with_consent(app: App, work: Path) ->
     volume("import", "db:/first", "-", "--yes", stdin=NEW)
     assert_becomes(lambda: app.shell("db", "echo /first/* /second/*"), "/first/new /second/old")
     volume("import", "db:/first", work / "a.tgz", "--yes")
-    assert_becomes(lambda: app.shell("db", "ls -A /first"), "old")
+    assert app.shell("db", "ls -A /first") == "old"
 
 
 def test_service_returns_with_its_data_after_a_killed_transfer(app: App, work: Path) -> None:

@@ -102,6 +102,7 @@ async fn export(arguments: &ExportArgs, session: &CliSession) -> Result<()> {
         )
     };
 
+    let ready = claims::ready_users(client, namespace, name).await?;
     let service = volume.service.as_ref();
     let pod = if arguments.live {
         FilesPod::start(client, namespace, &[name], service).await?
@@ -139,6 +140,9 @@ async fn export(arguments: &ExportArgs, session: &CliSession) -> Result<()> {
 
     let summary = result.with_context(|| format!("cannot export the claim {name}"))?;
     report!("Exported and verified {summary} from the claim {name}");
+    if !arguments.live {
+        claims::wait_for_users(client, namespace, name, ready).await?;
+    }
     Ok(())
 }
 

@@ -92,6 +92,7 @@ async fn import(
         report!("persistentvolumeclaim/{name} created in the namespace {namespace}");
     }
 
+    let ready = claims::ready_users(client, namespace, name).await?;
     let import = Import {
         client,
         namespace,
@@ -107,7 +108,7 @@ async fn import(
         anyhow::Ok(())
     };
     let Err(error) = finish.await else {
-        return Ok(());
+        return claims::wait_for_users(client, namespace, name, ready).await;
     };
 
     match claims::find(client, namespace, name).await {

@@ -176,7 +176,9 @@ impl Request<'_> {
         };
         let resource = RestMapping::of::<Pod>();
         loop {
-            let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": NAME_PREFIX}, "spec": spec});
+            let metadata = json!({"generateName": NAME_PREFIX});
+            let pod =
+                json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
             let Err(error) = self
                 .client
                 .create_object(&resource, Some(self.namespace), &pod, &params)
