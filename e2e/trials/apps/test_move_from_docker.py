@@ -106,6 +106,17 @@ def test_move_in_over_ssh_and_out_again(labs: Labs, work: Path) -> None:
     on_server = App(install([laptop], lab.hosts).namespace("old"), work / "server")
     start_project(engine, on_server)
     expected = read(engine)
+
+    # The plan cannot know the VOLUME that a built service inherits from its base image.
+    on_server.write("compose.override.yaml", "services: {web: {build: web, depends_on: [db]}}")
+    on_server.write("web/Dockerfile", "FROM base:1\nSTOPSIGNAL KILL\n")
+    base = images.busybox("base:1", Volumes={"/uploads": {}})
+    on_server.cluster.create_namespace("old").load_image(base)
+    engine.load_image(base)
+    engine.docker("tag", "base:1", "old-web")
+    engine.compose("up", "--detach", "--no-deps", "--no-build", "web", cwd=on_server.folder)
+    engine.docker("exec", "old-web-1", "touch", "/uploads/photo")
+
     app = on_server.other_checkout("laptop")
     shutil.copytree(on_server.folder, app.folder, dirs_exist_ok=True)
     shutil.rmtree(app.folder / "config")
@@ -113,6 +124,7 @@ def test_move_in_over_ssh_and_out_again(labs: Labs, work: Path) -> None:
     orlop = laptop.orlop.bind(cwd=app.folder, env={"KUBECONFIG": app.cluster.kubeconfig})
     orlop("deploy", f"--from-docker=ssh://root@{old.public_address}", "--yes", timeout=600)
     assert app.shell("db", READ) == expected
+    assert app.shell("web", "ls /uploads") == "photo"
 
     # The steps of the guide.
     hostname = app.shell("db", "hostname")
