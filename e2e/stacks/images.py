@@ -73,6 +73,7 @@ clear_env = no
 """
 
 RECIPES = {
+    "busybox": Recipe([], config={"Entrypoint": ["busybox"]}),
     "caddy": Recipe(
         [programs.CADDY],
         ["caddy", "run", "--config", "/etc/caddy/Caddyfile", "--adapter", "caddyfile"],

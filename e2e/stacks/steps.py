@@ -27,7 +27,9 @@ def change_variable(stack: Stack) -> None:
 def edit_file(stack: Stack) -> None:
     stack.file.apply(stack.project.folder)
     stack.project.up()
-    stack.project.compose("restart", stack.reader, timeout=RELEASE_TIMEOUT)
+    # Orlop restarts the service by itself.
+    if isinstance(stack.project, DockerProject):
+        stack.project.compose("restart", stack.reader, timeout=RELEASE_TIMEOUT)
 
 
 def change_image(stack: Stack) -> None:
@@ -100,7 +102,7 @@ def restore(stack: Stack, project: OrlopProject) -> None:
 
 
 def move_out(stack: Stack, source: OrlopProject, target: DockerProject) -> None:
-    """Moves the project to Docker, and leaves nothing in the cluster."""
+    """Moves the project to Docker as the guide says, and leaves nothing in the cluster."""
     if stack.names_data_after_host:
         name = source.shell(stack.service, "hostname")
         Edit(stack.image.new, f"{stack.image.new}\n    hostname: {name}").apply(target.folder)
@@ -110,7 +112,8 @@ def move_out(stack: Stack, source: OrlopProject, target: DockerProject) -> None:
     archive = source.folder.with_name("volume.tar")
     for container, service, path in target.writable_directories():
         source.program("volume", "export", f"{service}:{path}", archive, "-n", source.name)
-        target.program("cp", "-a", "-", f"{container}:{path}", stdin=archive.read_bytes())
+        busybox = target.program.bind("run", "--rm", "-i", "--volumes-from", container, "busybox")
+        busybox("tar", "-x", "-C", path, stdin=archive.read_bytes())
         archive.unlink()
 
     source.remove()

@@ -45,5 +45,7 @@ class WordPress(Stack):
 
     def _call(self, method: str, *arguments: Any) -> Any:
         request = xmlrpc.client.dumps((0, "ann", "secret", *arguments), method)
-        (result,), _ = xmlrpc.client.loads(self.http(8080, "/xmlrpc.php", request).text)
+        response = self.http(8080, "/xmlrpc.php", request).text
+        assert response, "WordPress cannot reach its database"
+        (result,), _ = xmlrpc.client.loads(response)
         return result
