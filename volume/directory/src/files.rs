@@ -1,15 +1,19 @@
 //! Reads and sets the state of single files.
 
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, BufReader, ErrorKind, Read as _};
+use std::io::{self, BufReader, ErrorKind, Read as _, Write};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::Path;
+use std::time::Instant;
 
 use directory_core::{Content, Entry, ancestors, is_valid_path};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps};
 use serde::de::DeserializeOwned;
 
 const NANOSECONDS: i64 = 1_000_000_000;
+
+/// Discards what is written to it, and fails after its deadline.
+struct Sink(Option<Instant>);
 
 /// Turns the error for a missing file into `None`.
 pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -56,7 +60,12 @@ pub(crate) fn is_reachable(root: &Path, path: &str) -> io::Result<bool> {
 }
 
 /// Describes a live file. It is not read if it has the size and the time of `known`.
-pub(crate) fn observe(root: &Path, path: &str, known: Option<&Entry>) -> io::Result<Option<Entry>> {
+pub(crate) fn observe(
+    root: &Path,
+    path: &str,
+    known: Option<&Entry>,
+    deadline: Option<Instant>,
+) -> io::Result<Option<Entry>> {
     if !is_reachable(root, path)? {
         return Ok(None);
     }
@@ -81,7 +90,7 @@ pub(crate) fn observe(root: &Path, path: &str, known: Option<&Entry>) -> io::Res
     {
         known.content.clone()
     } else {
-        Content::copy(&mut open(&file)?.take(found.len()), &mut io::sink())?
+        Content::copy(&mut open(&file)?.take(found.len()), &mut Sink(deadline))?
     };
     Ok(Some(Entry {
         content,
@@ -117,4 +126,19 @@ pub(crate) fn set_time(path: &Path, entry: &Entry) -> io::Result<()> {
         &times,
         AtFlags::SYMLINK_NOFOLLOW,
     )?)
+}
+
+// === impl Sink ===
+
+impl Write for Sink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.is_some_and(|deadline| Instant::now() > deadline) {
+            return Err(ErrorKind::TimedOut.into());
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

@@ -60,11 +60,11 @@ fn observe(store: &Store, paths: Vec<String>) -> io::Result<Tree> {
     let root = store.live()?;
     let mut live = Tree::new();
     for path in paths {
-        let found = match files::observe(&root, &path, None) {
+        let found = match files::observe(&root, &path, None, None) {
             // Without root, size and time must show that a private file is unchanged.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let known = record.files.get(&path).map(|deployed| &deployed.entry);
-                files::observe(&root, &path, known)
+                files::observe(&root, &path, known, None)
             }
             found => found,
         };
@@ -168,13 +168,13 @@ fn complete(store: &Store, id: &str, is_unused: bool) -> io::Result<()> {
     let applies_now = is_unused && rustix::process::geteuid().is_root();
     if !applies_now && directory.join(CHANGES).metadata()?.len() > MAX_CHANGES_BYTES {
         return Err(io::Error::other(
-            "too many files have changed for one release; deploy them in parts of 200,000",
+            "too many files have changed for one release; deploy them in parts of 100,000",
         ));
     }
 
     store.sync()?;
     let parent = directory.join(PARENT);
-    fs::rename(parent.with_extension("pending"), &parent)?;
+    fs::rename(parent.with_extension("pending"), parent)?;
     files::open(&directory)?.sync_all()?;
     if applies_now {
         switch_with_limit(store, id, u64::MAX)?;

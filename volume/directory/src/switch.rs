@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use directory_core::{ANY_VERSION, Content, Entry, NO_VERSION};
 
@@ -17,6 +18,8 @@ use crate::store::{MAX_CHANGES_BYTES, Store, slots};
 
 /// Maximum number of ancestors to follow. A tenant could make them a cycle.
 const MAX_ANCESTORS: usize = 100;
+/// Time after which a switch reads no more files. A sparse file can have terabytes.
+const READ_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of paths in [`Switched::Done`].
 const MAX_REPORTED: usize = 10;
 
@@ -39,6 +42,7 @@ enum Direction {
 struct Switch<'a> {
     store: &'a Store,
     max_changes_bytes: u64,
+    deadline: Instant,
     skipped: BTreeSet<String>,
 }
 
@@ -71,6 +75,7 @@ pub(crate) fn switch_with_limit(
     let mut switch = Switch {
         store,
         max_changes_bytes,
+        deadline: Instant::now() + READ_TIMEOUT,
         skipped: BTreeSet::new(),
     };
 
@@ -158,7 +163,9 @@ impl Switch<'_> {
         let others = replacements.clone().filter(|next| next.to.is_some());
         for replacement in removals.chain(others) {
             let path = replacement.path;
-            let is_done = replacement.run().map_err(|error| files::at(path, &error))?;
+            let is_done = replacement
+                .run(self.deadline)
+                .map_err(|error| files::at(path, &error))?;
             if !is_done && self.skipped.len() < MAX_REPORTED {
                 self.skipped.insert(path.to_owned());
             }
@@ -188,7 +195,7 @@ impl Switch<'_> {
 
 impl Replacement<'_> {
     /// Makes the change, or finishes it. Returns `false` if the service's change prevents that.
-    fn run(&self) -> io::Result<bool> {
+    fn run(&self, deadline: Instant) -> io::Result<bool> {
         if !files::is_reachable(self.root, self.path)? {
             return Ok(self.to.is_none());
         }
@@ -202,11 +209,19 @@ impl Replacement<'_> {
             return Ok(true);
         }
 
+        // A file of another size is the service's file, however large it has become.
+        let sizes = [self.from, self.to].map(|side| side.and_then(Entry::size));
+        if files::metadata(&file)?
+            .is_some_and(|found| found.is_file() && !sizes.contains(&Some(found.len())))
+        {
+            return Ok(false);
+        }
+
         // Size and time identify the content only if they differ between the two sides.
         let stamp = |entry: &Entry| (entry.size(), entry.mtime);
         let is_ambiguous = self.from.map(stamp) == self.to.map(stamp);
         let known = if is_ambiguous { None } else { self.from };
-        let live = files::observe(self.root, self.path, known)?;
+        let live = files::observe(self.root, self.path, known, Some(deadline))?;
         let live = live.as_ref();
         if content(live) == content(self.to) {
             if let Some(to) = self.to {

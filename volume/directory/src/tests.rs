@@ -198,3 +198,17 @@ fn number_of_versions_is_bounded() {
         Switched::Done(BTreeSet::new())
     );
 }
+
+#[test]
+fn file_that_has_grown_is_not_read() {
+    let volume = Volume::new();
+    volume.add("v1", "none", &[["a", "", "1"]]);
+    volume.files_at("v1");
+    fs::File::create(volume.path("a"))
+        .unwrap()
+        .set_len(1 << 40)
+        .unwrap();
+
+    switch(&volume.store, "none").unwrap();
+    assert!(volume.path("a").exists());
+}
