@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Container;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{AppObjects, Location, MAX_REVISIONS, ObjectId, PodOwner};
+use super::{AppObjects, Location, MAX_REVISIONS, ObjectId, PodOwner, is_worker_entry};
 use crate::object::Object as _;
 use crate::pod::is_sidecar;
 
@@ -214,7 +214,8 @@ impl PodOwner<'_> {
     /// Returns the writers whose images stay under a policy.
     pub fn writers(&self, policy: RollbackPolicy) -> Writers {
         let mut writers = Writers::new();
-        if policy == RollbackPolicy::Always || self.id.is_job() || self.id.is_cron_job() {
+        let is_task = self.id.is_job() && !is_worker_entry(self.entry);
+        if policy == RollbackPolicy::Always || is_task || self.id.is_cron_job() {
             return writers;
         }
 

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{
     App, AppSpec, AppStatus, KeptImage, ObjectId, Revision, STOPPED, Workload, entry_digest,
-    pod_template_mut, stop,
+    is_worker_entry, pod_template_mut, stop,
 };
 use crate::object::Object as _;
 
@@ -138,7 +138,7 @@ impl AppSpec {
     pub fn keep_image(&mut self, kept: &KeptImage) {
         for entry in &mut self.objects {
             if Workload::service_of(entry) == Some(kept.service.as_str())
-                && !ObjectId::of(entry).is_job()
+                && (!ObjectId::of(entry).is_job() || is_worker_entry(entry))
                 && let Some(template) = pod_template_mut(entry)
             {
                 set_image(template, &kept.container, &kept.image);
