@@ -4,6 +4,8 @@
 //! and runs in every deployment that changes something. So the author of such a revision changes
 //! the template, with [`AppSpec::repeat_tasks`].
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::lifecycle::{RUN, annotate_template};
@@ -79,21 +81,15 @@ impl AppSpec {
     }
 
     /// Like [`AppSpec::repeat_tasks`], but includes the Jobs of manifests. A Job is left out if the
-    /// user has stopped the Job, or a service that the Job depends on.
+    /// user has stopped the Job, or a service that the Job depends on, even indirectly.
     pub fn repeat_jobs(&mut self, app: &App, selects: &dyn Fn(&Value) -> bool) {
-        let mut stopped_services = Vec::new();
-        for entry in &self.objects {
-            if is_stopped(entry) && !ObjectId::of(entry).is_job() {
-                stopped_services.extend(Workload::service_of(entry).map(str::to_owned));
-            }
-        }
+        let unavailable = self.unavailable_services();
 
         // Unlike a time, the generation is the same for two clients that make the same change.
         let generation = app.metadata.generation.unwrap_or(0).saturating_add(1);
         let stamp = Value::from(generation.to_string());
         for entry in &mut self.objects {
-            let lacks_dependency = dependency_names(entry)
-                .any(|name| stopped_services.iter().any(|service| service == name));
+            let lacks_dependency = dependency_names(entry).any(|name| unavailable.contains(name));
             if !is_expected_to_end(entry) || !selects(entry) || lacks_dependency {
                 continue;
             }
@@ -101,6 +97,24 @@ impl AppSpec {
             unskip(entry);
             if !is_stopped(entry) {
                 annotate_template(entry, RUN, &stamp);
+            }
+        }
+    }
+
+    /// Returns the stopped services, and all workloads that depend on these services.
+    fn unavailable_services(&self) -> BTreeSet<String> {
+        let mut services = BTreeSet::<String>::new();
+        loop {
+            let known = services.len();
+            for entry in &self.objects {
+                let is_stopped_service = is_stopped(entry) && !ObjectId::of(entry).is_job();
+                if is_stopped_service || dependency_names(entry).any(|name| services.contains(name))
+                {
+                    services.extend(Workload::service_of(entry).map(str::to_owned));
+                }
+            }
+            if services.len() == known {
+                return services;
             }
         }
     }

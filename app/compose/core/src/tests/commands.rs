@@ -213,3 +213,19 @@ fn deployment_and_start_begin_a_service_that_has_exited() {
     assert_eq!(check(Operation::Start, "proxy"), "proxy");
     assert_eq!(check(Operation::Restart, "db"), "db");
 }
+
+#[test]
+fn task_is_not_repeated_while_an_indirect_dependency_is_stopped() {
+    let task = "services:
+  fill: {image: tool, depends_on: [migrate], deploy: {mode: replicated-job}}";
+    let running = spec(&PROJECT.replace("services:", task));
+    let check = |stopped_service| {
+        let stopped = after(&running, Operation::Stop, stopped_service);
+        let mut next = stopped.clone();
+        next.repeat_tasks(&app(&stopped, json!({})), &|_| true);
+        changed(&stopped, &next)
+    };
+
+    assert_eq!(check("proxy"), "fill migrate");
+    assert_eq!(check("db"), "");
+}
