@@ -24,7 +24,7 @@ def test_variable_lost_by_next_release(app: App) -> None:
 
     app.write_compose(PROJECT % {"command": "false"})
     deploy_until_rolled_back(app)
-    assert app.exec("web", "echo $KEY").output == "replaced"
+    assert app.exec("web", "echo $KEY").stdout.strip() == "replaced"
 
     app.write_compose(PROJECT % {"command": "sleep 3601"})
     app.deploy("--wait=ready")

@@ -12,6 +12,7 @@ from lab.local_cluster import LocalClusters
 from lab.waiting import assert_becomes, scaled
 from trials.apps.programs import program_layer
 from trials.apps.releases import revisions, rollout
+from trials.replicas.claims import Claim
 from trials.security.tenants import create_tenant
 
 # Each start is recorded in a volume, so a start on the other image's data leaves a trace.
@@ -160,4 +161,27 @@ def test_way_back_without_snapshot(clusters: LocalClusters, work: Path) -> None:
     assert len(revisions(app)) == 2
     for command in re.findall(r"^  orlop (.*)$", refusal.output, re.MULTILINE):
         app.orlop(*shlex.split(command))
+    assert_first_release_has_its_data(app)
+
+
+def test_replica_follows_way_back(clusters: LocalClusters, work: Path) -> None:
+    """After the return, a drain moves the service to a replica that has the returned data."""
+    app = App(clusters.start().create_namespace(), work / "checkout")
+    app.load_image(images.busybox())
+    deploy_first_release(app)
+    claims = [Claim(app.namespace, name) for name in ("data", "media", "tables")]
+    for claim in claims:
+        claim.wait_until_protected()
+    prepare_release(app, 2)
+    assert not app.deploy(check=False).ok
+
+    rollout(app, "undo", "--with-data", "--yes")
+    for claim in claims:
+        claim.wait_until_protected()
+    assert "may lack writes" not in app.orlop("status", check=False).output
+    node = app.pods("app")[0]["spec"]["nodeName"]
+    app.orlop("drain", node, "--ignore-daemonsets")
+
+    assert_becomes(lambda: app.shell("app", "ls /ready"), "/ready")
+    assert app.pods("app")[0]["spec"]["nodeName"] != node
     assert_first_release_has_its_data(app)
