@@ -433,6 +433,14 @@ impl StartedImages {
             return Ok(Some(own));
         };
 
+        // A successor can itself have left the volume to a later successor.
+        successors.retain(|start| {
+            start.revision == latest.revision
+                || start
+                    .left_in
+                    .is_none_or(|left_in| left_in > latest.revision)
+        });
+
         // The image of another program does not work with the settings of this container.
         successors.retain(|start| {
             repository(&start.image) == repository(&own.image)
