@@ -6,6 +6,8 @@ services:
     image: nginx:1
     restart: always
     ports: ["8080:80"]
+    # The client connects to the first host, and only the node of the service offers the port.
+    deploy: {placement: {constraints: [node.hostname == host]}}
     volumes: ["./nginx.conf:/etc/nginx/conf.d/default.conf:ro"]
     depends_on:
       web: {condition: service_healthy}
