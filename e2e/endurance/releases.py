@@ -15,7 +15,7 @@ CHECKOUTS = itertools.count(1)
 
 
 def possible_defects(team):
-    """Manifests have a fixed deadline of five minutes, which is too long for a step."""
+    """The manifests have the default deadline of five minutes, which is too long for a step."""
     return DEFECTS if team.project.format == "compose" else ("crash", "errors")
 
 
