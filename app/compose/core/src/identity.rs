@@ -59,7 +59,7 @@ pub(crate) fn resolve_own_names(workload: &Workload<'_, '_>, template: &mut Temp
 /// Pods that overlap need different names, because queues tell their workers apart by them. The
 /// pods of a StatefulSet have stable names anyway.
 pub(crate) fn keep_host_name(
-    cx: &Context<'_>,
+    cx: &mut Context<'_>,
     workload: &Workload<'_, '_>,
     template: &mut Template,
 ) {
@@ -71,19 +71,32 @@ pub(crate) fn keep_host_name(
     let has_name = template.spec["hostname"].is_string()
         || template.spec["hostnameOverride"].is_string()
         || workload.network_mode() == "host";
-    if !has_one_pod || has_name {
+    if has_name {
         return;
     }
 
     // Files can already be named after an earlier host name, so that name stays.
     let deployed = template
         .previous(cx)
-        .and_then(|owner| owner.pod_spec()?.hostname.as_deref());
+        .and_then(|owner| owner.pod_spec()?.hostname.clone());
+    if !has_one_pod {
+        if let Some(name) = deployed
+            && (template.is_exclusive || template.claim_template.is_some())
+        {
+            let message = format!(
+                "loses its host name {name}, because it can now have several pods; if its files \
+                 are named after the host, set hostname: {name}"
+            );
+            cx.warn(&workload.key(), message);
+        }
+        return;
+    }
+
     let service = service_label(&workload.main.service.name);
     let running = cx.inputs.cluster.host_names.get(&service);
-    let name = match deployed.or(running.map(String::as_str)) {
+    let name = match deployed.as_ref().or(running) {
         Some(name) if is_dns1123_label(name) => name,
-        _ => workload.name.as_str(),
+        _ => &workload.name,
     };
     template.spec["hostname"] = json!(name);
 }
