@@ -157,11 +157,14 @@ pub fn operate(
 
 /// Returns the service of an entry that is a CronJob.
 pub(crate) fn scheduled_service(entry: &Value) -> Option<&str> {
+    if !ObjectId::of(entry).is_cron_job() {
+        return None;
+    }
+
     let metadata = &entry["metadata"];
-    let service = metadata["labels"][app::SERVICE_LABEL]
+    metadata["labels"][app::SERVICE_LABEL]
         .as_str()
-        .or(metadata["name"].as_str());
-    service.filter(|_| ObjectId::of(entry).is_cron_job())
+        .or(metadata["name"].as_str())
 }
 
 fn has_ended(runs: &JobRuns) -> bool {
