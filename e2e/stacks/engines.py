@@ -64,7 +64,8 @@ class DockerProject(Project):
         for container in self.program("inspect", *identifiers).json():
             service = container["Config"]["Labels"]["com.docker.compose.service"]
             for mount in container["Mounts"]:
-                if mount["RW"] and self.host.path(mount["Source"]).is_dir():
+                # Docker creates a missing directory only when a container starts.
+                if mount["RW"] and not self.host.path(mount["Source"]).is_file():
                     mounts[mount["Source"]] = (container["Id"], service, mount["Destination"])
         return sorted(mounts.values())
 

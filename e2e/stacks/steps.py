@@ -1,6 +1,7 @@
 """The steps that a stack goes through. A visit of the client follows each step."""
 
 import collections
+import re
 from collections.abc import Callable
 
 from lab.waiting import wait_until
@@ -98,7 +99,12 @@ def restore(stack: Stack, project: OrlopProject) -> None:
     backups = Backups(project.cluster, project.folder.parent)
     backups.create(timeout=RELEASE_TIMEOUT)
     stack.visit("after-backup")
-    backups.restore_data(f"app/{project.name}", "-n", project.name, timeout=RELEASE_TIMEOUT)
+    app = [f"app/{project.name}", "-n", project.name]
+    restored = backups.restore_data(*app, timeout=RELEASE_TIMEOUT)
+
+    # The replaced files would outlast the namespace, and use the disk of later stacks.
+    (recover,) = re.findall(r"`orlop (volume recover [^`]+)`", restored.output)
+    project.program(*recover.split(), "--delete")
 
 
 def move_out(stack: Stack, source: OrlopProject, target: DockerProject) -> None:
