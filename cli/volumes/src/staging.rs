@@ -12,11 +12,14 @@
 //!
 //! The client keeps all other pods away from the claim during the last two phases.
 
-use std::fs;
+use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use filetime::FileTime;
 use kubectl::report;
+use rustix::fs::{Access, access};
 
 use crate::archive::{self, Entry, Summary, in_file, wait_for_space};
 
@@ -48,6 +51,7 @@ pub(crate) fn resolve(root: &Path, directory: &Path) -> io::Result<PathBuf> {
 /// Extracts and verifies the files that are to replace the files of `directory`.
 pub(crate) fn stage(root: &Path, directory: &Path, input: &mut dyn Read) -> io::Result<Summary> {
     let target = resolve(root, directory)?;
+    check_removable(&target)?;
     let workspace = root.join(WORKSPACE);
     let partial = workspace.join(PARTIAL);
     wait_for_space(|| fs::create_dir(&workspace))?;
@@ -86,7 +90,11 @@ pub(crate) fn recover(root: &Path) -> io::Result<bool> {
         let directory: PathBuf = serde_json::from_slice(&fs::read(workspace.join(TARGET))?)?;
         replace(&workspace, &resolve(root, &directory)?)?;
     }
-    fs::remove_dir_all(&workspace)?;
+
+    let modified = FileTime::from_last_modification_time(&root.metadata()?);
+    remove_tree(&workspace)?;
+    // Error ignored: only its owner can keep the time of the root, and no data depends on it.
+    let _ = filetime::set_file_mtime(root, modified);
     archive::sync(root)?;
     Ok(is_committed)
 }
@@ -94,6 +102,7 @@ pub(crate) fn recover(root: &Path) -> io::Result<bool> {
 fn replace(workspace: &Path, target: &Path) -> io::Result<()> {
     if workspace.join(CLEARING).try_exists()? {
         fs::create_dir_all(target)?;
+        make_writable(target)?;
         for child in fs::read_dir(target)? {
             let child = child?;
             if archive::is_reserved(Path::new(&child.file_name())) {
@@ -101,7 +110,7 @@ fn replace(workspace: &Path, target: &Path) -> io::Result<()> {
             }
             let path = child.path();
             if child.file_type()?.is_dir() {
-                fs::remove_dir_all(&path).map_err(in_file(&path))?;
+                remove_tree(&path).map_err(in_file(&path))?;
             } else {
                 fs::remove_file(&path).map_err(in_file(&path))?;
             }
@@ -111,10 +120,15 @@ fn replace(workspace: &Path, target: &Path) -> io::Result<()> {
 
     let staged = workspace.join(MOVING);
     let metadata = describe(&staged)?;
+    make_writable(&staged)?;
     for child in fs::read_dir(&staged)? {
         let child = child?;
         let path = target.join(child.file_name());
+        let original = make_writable(&child.path())?;
         wait_for_space(|| fs::rename(child.path(), &path)).map_err(in_file(&path))?;
+        if let Some(permissions) = original {
+            fs::set_permissions(&path, permissions)?;
+        }
     }
     match archive::set_metadata(target, &metadata) {
         Ok(_) => {}
@@ -124,6 +138,62 @@ fn replace(workspace: &Path, target: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     }
     fs::remove_dir(&staged)
+}
+
+/// Fails if this user cannot delete the files of a directory. A commit could then never finish.
+fn check_removable(directory: &Path) -> io::Result<()> {
+    let user = rustix::process::geteuid();
+    if user.is_root() || !directory.try_exists()? {
+        return Ok(());
+    }
+
+    archive::walk(directory, &mut |entry, _| {
+        if entry.kind.is_dir()
+            && entry.owner.0 != user.as_raw()
+            && !is_writable(&directory.join(&entry.path))
+        {
+            return Err(io::Error::other(format!(
+                "{:?} belongs to the user {}, and the namespace forbids root; import into a new claim",
+                entry.path, entry.owner.0
+            )));
+        }
+        Ok(())
+    })
+}
+
+fn is_writable(directory: &Path) -> bool {
+    access(
+        directory,
+        Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK,
+    )
+    .is_ok()
+}
+
+/// Lets a user other than root empty or move a read-only directory. Returns its original
+/// permissions if it changed them.
+fn make_writable(path: &Path) -> io::Result<Option<Permissions>> {
+    let metadata = path.symlink_metadata()?;
+    if !metadata.is_dir() || is_writable(path) {
+        return Ok(None);
+    }
+    let original = metadata.permissions();
+    fs::set_permissions(path, Permissions::from_mode(original.mode() | 0o700))?;
+    Ok(Some(original))
+}
+
+/// Removes a directory, also if it contains read-only directories.
+fn remove_tree(root: &Path) -> io::Result<()> {
+    let mut pending = vec![root.to_owned()];
+    while let Some(directory) = pending.pop() {
+        make_writable(&directory)?;
+        for child in fs::read_dir(&directory)? {
+            let child = child?;
+            if child.file_type()?.is_dir() {
+                pending.push(child.path());
+            }
+        }
+    }
+    fs::remove_dir_all(root)
 }
 
 fn describe(directory: &Path) -> io::Result<Entry> {

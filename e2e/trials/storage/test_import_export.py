@@ -148,6 +148,10 @@ def test_files_belong_to_the_service_in_a_restricted_namespace(app: App) -> None
     app.deploy()
     editor = create_tenant(app.namespace, "edit")
 
+    read_only = images.layer(images.directory("cache", 0o555), images.file("cache/module"))
+    editor.orlop("volume", "import", "data", "-", "--yes", stdin=read_only)
+    assert app.shell("db", "stat -c %a /data/cache") == "555"
+
     result = editor.orlop("volume", "import", "data", "-", "--yes", stdin=NEW)
 
     assert "did not keep their owner" in result.stderr
