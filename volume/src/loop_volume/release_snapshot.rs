@@ -38,18 +38,21 @@ fn parse_name(name: &str) -> Option<(u64, &str)> {
 
 /// Returns the snapshots of a node, the oldest first. They expire like replaced files.
 ///
+/// The number of each result is the time of its file, because a tenant chooses the number in the
+/// name.
+///
 /// # Errors
 /// If the directory of the snapshots cannot be read.
 pub fn list(node_dir: &Path) -> io::Result<Vec<ReplacedFile>> {
     let mut files = Vec::new();
     for file in list_in(&node_dir.join(SNAPSHOTS_DIR))? {
         let name = file.id().name;
-        if let Some((number, _)) = parse_name(&name)
+        if parse_name(&name).is_some()
             && let Some(metadata) = atomic_file::if_exists(fs::metadata(&file.path))?
         {
             files.push(ReplacedFile {
                 path: file.path,
-                number,
+                number: metadata.mtime().max(0).unsigned_abs(),
                 bytes: metadata.blocks() * 512,
             });
         }
@@ -243,7 +246,10 @@ mod tests {
         take(&snapshot(dir.path(), 1), default_timeout()).unwrap();
         take(&snapshot(dir.path(), 2), default_timeout()).unwrap();
         assert_eq!(count(), 1);
-        assert_eq!(list(dir.path()).unwrap()[0].number, 2);
+        assert_eq!(
+            list(dir.path()).unwrap()[0].path,
+            snapshot(dir.path(), 2).file.path
+        );
 
         let error = take(&snapshot(dir.path(), 3), Duration::ZERO).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
@@ -285,5 +291,18 @@ mod tests {
         write(volume, 3);
         snapshot.restore(7, &|_| Ok(())).unwrap();
         assert_eq!(first_bytes(), [3, 2]);
+    }
+
+    #[test]
+    fn forged_number_does_not_decide_the_expiry() {
+        let dir = tempfile::tempdir().unwrap();
+        let forged = snapshot(dir.path(), u64::MAX);
+        take(&forged, default_timeout()).unwrap();
+        let time = std::time::UNIX_EPOCH + Duration::from_secs(7);
+        File::open(&forged.file.path)
+            .unwrap()
+            .set_modified(time)
+            .unwrap();
+        assert_eq!(list(dir.path()).unwrap()[0].number, 7);
     }
 }
