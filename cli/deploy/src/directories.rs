@@ -6,6 +6,7 @@
 
 mod claim;
 mod messages;
+pub mod skipped;
 mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::app::{AppObjects, AppSpec};
 use command_plan::{Action, Object, Step};
-use compose_core::{Cluster, LocalPath, MountSource, PACKED_FILE};
+use compose_core::{Cluster, LocalPath, MountSource};
 use compose_model::Project;
 use futures::future::join_all;
 use image_commands::lookup;
@@ -44,6 +45,19 @@ struct Upload {
     image: PackedImage,
 }
 
+/// Returns whether a path is a read-only directory whose files the claim around it has.
+fn is_part_of_claim(mount: &MountSource) -> bool {
+    let Some(outer) = &mount.written_outer else {
+        return false;
+    };
+    // A link can lead out of the claim.
+    let mut between = mount
+        .path
+        .ancestors()
+        .take_while(|path| *path != outer.as_path());
+    !mount.is_written && between.all(|path| path.is_dir() && !path.is_symlink())
+}
+
 // === impl Directories ===
 
 impl Directories {
@@ -70,8 +84,22 @@ impl Directories {
                 continue;
             }
 
+            if is_part_of_claim(mount) {
+                plan.paths.insert(path, LocalPath::Directory(None));
+                continue;
+            }
+
+            // What services write must not get into an image through an overlapping mount.
+            let emptied = if mount.is_written {
+                Vec::new()
+            } else {
+                mount.written_inner.clone()
+            };
             let directory = project.directory.clone();
-            let files = spawn_blocking(move || LocalFiles::scan(&directory, &path)).await??;
+            let mut files =
+                spawn_blocking(move || LocalFiles::scan(&directory, &path, emptied)).await??;
+            files.is_private |= mount.written_outer.is_some();
+
             let is_file = files.is_file;
             let carrier = if mount.is_written && !is_file {
                 Carrier::Claim
@@ -80,7 +108,7 @@ impl Directories {
             };
             let local = match carrier {
                 Carrier::Image => plan
-                    .pack(deployment, mount, is_file)
+                    .pack(deployment, mount, files)
                     .await
                     .with_context(failed)?,
                 Carrier::Secret => LocalPath::Secret {
@@ -119,11 +147,10 @@ impl Directories {
         &mut self,
         deployment: &Deployment<'_>,
         mount: &MountSource,
-        is_file: bool,
+        files: LocalFiles,
     ) -> Result<LocalPath> {
-        let path = mount.path.clone();
-        let entry = if is_file { PACKED_FILE } else { "" };
-        let image = spawn_blocking(move || PackedImage::new(&path, entry)).await??;
+        let is_file = files.is_file;
+        let image = spawn_blocking(move || files.image()).await??;
         let name = ImageName::new(&deployment.target.namespace, &mount.repository)?;
         let pinned = ImageName {
             digest: Some(image.digest().clone()),
@@ -162,7 +189,7 @@ impl Directories {
             .iter()
             .filter(|claim| !claim.conflicts.is_empty())
         {
-            conflicts.push((&claim.mount, claim.conflicts.as_slice()));
+            conflicts.push(claim);
         }
         if !conflicts.is_empty() {
             bail!(messages::refusal(deployment, &conflicts));

@@ -15,6 +15,7 @@ use oci::{Digest, ImageName};
 
 use crate::builds::{Build, Builds};
 use crate::cluster::{self, State, Target};
+use crate::directories::skipped::Uploaded;
 use crate::flags::{Pull, RolloutArgs};
 use crate::pins::{self, Pins};
 use crate::record::Record;
@@ -35,6 +36,8 @@ pub struct Deployment<'a> {
     pub directory: String,
     /// What the plan shows besides the objects. `None` for commands that deploy no files.
     pub review: Option<Review<'a>>,
+    /// Versions of project directories that the deployment has uploaded.
+    pub uploaded: Vec<Uploaded>,
     /// Flags of the command.
     pub flags: &'a RolloutArgs,
     /// Gets each file before it is read.
@@ -116,6 +119,7 @@ impl<'a> Deployment<'a> {
             provenance,
             directory: String::new(),
             review: None,
+            uploaded: Vec::new(),
             flags,
             watcher,
         })

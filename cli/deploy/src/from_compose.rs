@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::component::pod_security::policy::SecurityLevel;
-use api_typed::app::{APP_LABEL, AppObjects};
+use api_typed::app::{APP_LABEL, AppObjects, Location, written_locations};
 use api_typed::object::{Object as _, TypedObject};
 use build_protocol::{MAX_SECRET_BYTES, PodOptions, Secret};
 use builder_core::BuildOptions;
@@ -210,9 +210,46 @@ pub async fn compose_project(
     let load = |options: &compose_model::Options, disk: &Disk<'_>| {
         anyhow::Ok(compose_model::load(options, disk)?)
     };
-    let project = variables::load(deployment, options.clone(), &load).await?;
+    let state = &deployment.state;
+    let specs = state.app.iter().map(|app| &app.spec).chain(&state.running);
+    let written = Vec::from_iter(
+        specs
+            .flat_map(|spec| &spec.objects)
+            .flat_map(written_locations),
+    );
+    let resolved = with_resolved_pwd(options.clone(), &written);
+    let project = variables::load(deployment, resolved, &load).await?;
     deployment.directory = own_directory(&project, options);
     Ok(project)
+}
+
+/// Resolves the links in `$PWD`, so that `$PWD/data` lies in the project's directory. `$PWD` stays
+/// if the project is named through it, or if the App has `written` below it on a node.
+fn with_resolved_pwd(
+    mut options: compose_model::Options,
+    written: &[Location],
+) -> compose_model::Options {
+    let Some(pwd) = options.environment.get("PWD").map(PathBuf::from) else {
+        return options;
+    };
+    let mut named = options.files.iter().chain(&options.project_directory);
+    let is_named = named.any(|path| path.starts_with(&pwd));
+    let has_data = written.iter().any(|location| match location {
+        Location::Host(path) => Path::new(path).starts_with(&pwd),
+        _ => false,
+    });
+
+    // Error ignored: a `$PWD` that does not exist is not the project's directory.
+    if !is_named
+        && !has_data
+        && let Ok(resolved) = pwd.canonicalize()
+        && options.current_directory.starts_with(&resolved)
+    {
+        options
+            .environment
+            .insert("PWD".to_owned(), resolved.display().to_string());
+    }
+    options
 }
 
 /// Returns the error for a project that cannot be translated.
@@ -430,4 +467,29 @@ async fn keys<K: TypedObject>(
         found.extend(object.map(|object| (name.clone(), keys_of(object))));
     }
     Ok(Some(found))
+}
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn link_in_pwd_is_resolved_unless_a_node_has_data_there() {
+        let directory = tempfile::tempdir().unwrap();
+        let real = directory.path().canonicalize().unwrap();
+        let link = real.join("link");
+        std::os::unix::fs::symlink(&real, &link).unwrap();
+        let options = compose_model::Options {
+            current_directory: real.clone(),
+            environment: [("PWD".to_owned(), link.display().to_string())].into(),
+            ..Default::default()
+        };
+
+        let data = Location::Host(link.join("data").display().to_string());
+        for (written, expected) in [(vec![], real), (vec![data], link)] {
+            let resolved = with_resolved_pwd(options.clone(), &written);
+            assert_eq!(resolved.environment["PWD"], expected.display().to_string());
+        }
+    }
 }

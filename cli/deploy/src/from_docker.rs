@@ -22,7 +22,7 @@ use api_typed::object::Object as _;
 use api_typed::storage::bound_volume_name;
 use api_typed::volume_transfer::IMPORTING;
 use command_plan::{Action, Object, Step};
-use compose_core::{Image, Inputs, MountSource, Requirements, service_label};
+use compose_core::{Image, Inputs, MountSource, Requirements, client_path, service_label};
 use compose_model::Project;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kubectl::confirmation::confirm;
@@ -138,12 +138,9 @@ impl<'a> Move<'a> {
                 let mut mounts = container.mounts.iter();
                 if mounts.any(|mount| {
                     mount.is_writable && mount.destination == Path::new(&declared.target)
-                }) && let Some(source) = &declared.source
+                }) && let Some((path, _)) = client_path(self.project, declared)
                 {
-                    let volume = self.project.volumes.get(source);
-                    written.insert(
-                        volume.map_or(Path::new(source), |volume| volume.relative_device.as_path()),
-                    );
+                    written.insert(path);
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Reads the files of a project path on this computer. All functions block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,8 @@ use anyhow::{Context as _, Result, bail};
 use compose_core::PACKED_FILE;
 use directory_core::{Checkout, Content, Entry, GitStatus, INDEX, Owner, Record, ancestors};
 use image_commands::file_mode::mode_and_inode;
-use image_commands::{pack, recovery_file};
+use image_commands::pack::{self, PackedImage};
+use image_commands::recovery_file;
 use oci::Digest;
 
 use crate::origin::git::WorkTree;
@@ -30,8 +31,10 @@ pub struct LocalFiles {
     pub is_file: bool,
     /// The files. Their digests are empty until [`Self::hash`].
     pub checkout: Checkout,
-    /// Whether some file is not for all users of this computer.
-    is_private: bool,
+    /// Whether some file is not for all users of this computer, or can be data.
+    pub is_private: bool,
+    /// Directories whose content is left out.
+    emptied: Vec<PathBuf>,
 }
 
 /// The way in which read-only files reach their pods.
@@ -108,11 +111,12 @@ fn is_denied(error: &anyhow::Error) -> bool {
 // === impl LocalFiles ===
 
 impl LocalFiles {
-    /// Lists the files at `path`, which a project in the directory `project` mounts.
+    /// Lists the files at `path`, which a project in the directory `project` mounts. The
+    /// directories in `emptied` count as empty.
     ///
     /// # Errors
     /// If a directory cannot be listed for another reason than its permissions.
-    pub fn scan(project: &Path, path: &Path) -> Result<Self> {
+    pub fn scan(project: &Path, path: &Path, emptied: Vec<PathBuf>) -> Result<Self> {
         let (mode, owner) = permissions(&project.metadata().with_context(|| cannot_read(project))?);
         let metadata = path.metadata().with_context(|| cannot_read(path))?;
         // Error ignored: not every file system has a time of creation.
@@ -131,6 +135,7 @@ impl LocalFiles {
                 ..Checkout::default()
             },
             is_private: false,
+            emptied,
         };
         if files.is_file {
             let root = Entry {
@@ -155,9 +160,10 @@ impl LocalFiles {
             return Ok(());
         }
         self.is_private |= path.ends_with(".env")
+            || path.ends_with(".git")
             || (!metadata.is_symlink() && mode_and_inode(metadata).0 & 0o004 == 0);
         self.checkout.files.insert(name.to_owned(), entry);
-        if !metadata.is_dir() {
+        if !metadata.is_dir() || self.emptied.contains(&path) {
             return Ok(());
         }
 
@@ -228,6 +234,19 @@ impl LocalFiles {
         }
     }
 
+    /// Packs the listed files, because only they are known to be public.
+    ///
+    /// # Errors
+    /// If a file cannot be read.
+    pub fn image(&self) -> Result<PackedImage> {
+        let listed = BTreeSet::from_iter(self.checkout.files.keys().map(|name| self.file(name)));
+        let entry = if self.is_file { PACKED_FILE } else { "" };
+        // Without its placeholders, an image that is deployed would get another digest.
+        PackedImage::filtered(&self.path, entry, &|path| {
+            listed.contains(path) || path.ends_with(".gitkeep")
+        })
+    }
+
     /// Checks that no file was left out because of its permissions.
     ///
     /// # Errors
@@ -285,6 +304,37 @@ impl LocalFiles {
             self.checkout.files.insert(name, entry);
         }
         Ok(())
+    }
+
+    /// Returns the paths of a record that are missing here, and that Git has begun to ignore.
+    pub fn newly_ignored(&self, record: &Record) -> BTreeSet<String> {
+        let mut ignored = BTreeSet::new();
+        let (Some(_), Some(tree)) = (&self.checkout.git, WorkTree::around(&self.path)) else {
+            return ignored;
+        };
+        for (name, deployed) in &record.files {
+            // Other files are not deleted anyway.
+            let is_deletable = deployed.git == GitStatus::Tracked
+                || (deployed.git == GitStatus::Untracked && deployed.checkout == self.checkout.id);
+            if !is_deletable || self.checkout.files.contains_key(name) {
+                continue;
+            }
+
+            let slash = if deployed.entry.is_directory() {
+                "/"
+            } else {
+                ""
+            };
+            let path = format!("./{}/{name}{slash}", tree.project);
+            // This command takes paths, and refuses the setting for patterns.
+            if tree
+                .git(&["--no-literal-pathspecs", "check-ignore", &path])
+                .is_some()
+            {
+                ignored.insert(name.clone());
+            }
+        }
+        ignored
     }
 
     /// Returns the status of the paths that Git does not ignore, if Git manages the project.
@@ -347,8 +397,28 @@ mod tests {
             let path = project.path().join(name);
             File::create(&path).unwrap().set_len(size).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            let files = LocalFiles::scan(project.path(), &path).unwrap();
+            let files = LocalFiles::scan(project.path(), &path, Vec::new()).unwrap();
             assert_eq!(files.carrier(), expected, "{name} {mode:o} {size}");
         }
+    }
+
+    #[test]
+    fn image_has_neither_the_repository_nor_data() {
+        let project = tempfile::tempdir().unwrap();
+        let root = project.path();
+        let digest = || {
+            let files = LocalFiles::scan(root, root, vec![root.join("db")]).unwrap();
+            files.image().unwrap().digest().to_string()
+        };
+        fs::create_dir(root.join("db")).unwrap();
+        let empty = digest();
+
+        fs::create_dir(root.join(".git")).unwrap();
+        fs::write(root.join(".git/config"), "token").unwrap();
+        fs::write(root.join("db/rows"), "rows").unwrap();
+        assert_eq!(digest(), empty);
+
+        fs::write(root.join("index.html"), "").unwrap();
+        assert_ne!(digest(), empty);
     }
 }

@@ -14,6 +14,7 @@ use kubectl::report;
 use kubectl::signals::Signals;
 
 use crate::cluster::Target;
+use crate::directories::skipped::{self, Uploaded};
 use crate::draft::{Deployment, Draft, Review};
 use crate::flags::RolloutArgs;
 use crate::origin::Origin;
@@ -85,7 +86,7 @@ pub async fn run(
 impl Command<'_> {
     async fn once(&self) -> Result<()> {
         match self.write().await? {
-            Some((target, app)) => self.follow(&target, &app).await,
+            Some((target, app, uploaded)) => self.follow(&target, &app, &uploaded).await,
             None => Ok(()),
         }
     }
@@ -101,7 +102,9 @@ impl Command<'_> {
             // Follow the rollout until a file changes. This future never completes.
             let finish = async {
                 let result = match written {
-                    Ok(Some((target, app))) => self.follow(&target, &app).await,
+                    Ok(Some((target, app, uploaded))) => {
+                        self.follow(&target, &app, &uploaded).await
+                    }
                     other => other.map(drop),
                 };
                 if let Err(error) = result {
@@ -120,7 +123,7 @@ impl Command<'_> {
     }
 
     /// Builds what is missing, and writes the App if it changes. Returns `None` after a dry run.
-    async fn write(&self) -> Result<Option<(Target, App)>> {
+    async fn write(&self) -> Result<Option<(Target, App, Vec<Uploaded>)>> {
         let flags = self.flags;
         ensure!(
             flags.ttl.is_none_or(|ttl| ttl.as_secs() > 0),
@@ -171,6 +174,7 @@ impl Command<'_> {
             provenance: Provenance::default(),
             directory: source.directory,
             review: None,
+            uploaded: Vec::new(),
             flags,
             watcher: &self.watcher,
         };
@@ -214,7 +218,7 @@ impl Command<'_> {
             flags,
         )
         .await;
-        Ok(Some((deployment.target, app)))
+        Ok(Some((deployment.target, app, deployment.uploaded)))
     }
 
     /// Translates the source into the spec of an App.
@@ -309,16 +313,15 @@ impl Command<'_> {
             .collect()
     }
 
-    async fn follow(&self, target: &Target, app: &App) -> Result<()> {
+    async fn follow(&self, target: &Target, app: &App, uploaded: &[Uploaded]) -> Result<()> {
         follow::until_done(target, app, self.flags).await?;
 
         // After a failure, staged variables stay for the next attempt. So they do while other
         // services lack them.
         if self.flags.up.services.is_empty() {
-            variables::store_copy(target).await
-        } else {
-            Ok(())
+            variables::store_copy(target).await?;
         }
+        skipped::check(target, uploaded).await
     }
 
     fn state_after_stop(&self) -> String {

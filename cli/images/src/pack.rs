@@ -35,7 +35,8 @@ pub struct PackedImage {
     blobs: LocalBlobs,
 }
 
-struct Packer<W: Write> {
+struct Packer<'a, W: Write> {
+    includes: &'a dyn Fn(&Path) -> bool,
     tar: Builder<W>,
     /// User and group of all files.
     owner: u64,
@@ -54,6 +55,14 @@ impl PackedImage {
     /// # Errors
     /// If a file cannot be read or is a recovery file, or there are too many files.
     pub fn new(source: &Path, name: &str) -> Result<Self> {
+        Self::filtered(source, name, &|_| true)
+    }
+
+    /// Like [`Self::new`], but packs only the paths below `source` that `includes` accepts.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn filtered(source: &Path, name: &str, includes: &dyn Fn(&Path) -> bool) -> Result<Self> {
         let metadata =
             fs::metadata(source).with_context(|| format!("cannot read {}", source.display()))?;
         let owner = if metadata.is_dir() { DEPLOYING_USER } else { 0 };
@@ -61,6 +70,7 @@ impl PackedImage {
             Slice::temporary()?.append(|spool| {
                 let tar = Builder::new(BufWriter::with_capacity(1 << 18, spool));
                 let mut packer = Packer {
+                    includes,
                     tar,
                     owner,
                     mtime,
@@ -125,7 +135,7 @@ impl PackedImage {
 
 // === impl Packer ===
 
-impl<W: Write> Packer<W> {
+impl<W: Write> Packer<'_, W> {
     fn add(&mut self, path: &Path, name: &str, metadata: &Metadata) -> Result<()> {
         let failed = || format!("cannot read {}", path.display());
         self.files += 1;
@@ -153,6 +163,9 @@ impl<W: Write> Packer<W> {
             let children: BTreeSet<_> = listed.with_context(failed)?;
             for child in children {
                 let path = path.join(&child);
+                if !(self.includes)(&path) {
+                    continue;
+                }
                 let Some(child) = child.to_str() else {
                     bail!("the name of {} is not UTF-8", path.display())
                 };

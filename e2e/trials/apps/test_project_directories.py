@@ -84,13 +84,24 @@ def test_conflict(app: App) -> None:
 
     refusal = app.deploy("--yes", check=False)
     assert app.shell("app", "ls /config") == "app.conf"
-    follow_advice(app, refusal, "--use-cluster")
+    assert not refusal.ok
+    assert "--use-cluster ./config\n" in refusal.output
+    app.deploy("--yes", "--use-cluster", "./config/app.conf")
     assert app.shell("app", "cat /config/added /config/app.conf") == "theirs"
     assert "No changes" in app.deploy().output
 
     app.write("config/app.conf", "mine again")
     follow_advice(app, app.deploy(check=False), "--use-local")
     assert configuration(app) == "mine again"
+
+
+def test_service_saves_its_file_when_it_stops(app: App) -> None:
+    saving = 'trap "echo saved >> /config/app.conf; exit" TERM; sleep 1d & wait'
+    deploy_first(app, PROJECT.replace("exec sleep 1d", saving))
+    app.write("config/app.conf", "second")
+
+    follow_advice(app, app.deploy(check=False), "--use-local")
+    assert configuration(app) == "second"
 
 
 @pytest.mark.parametrize("project", [PROJECT, PROJECT + TASK], ids=["service", "task"])

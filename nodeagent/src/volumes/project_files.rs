@@ -10,9 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::annotations::CONTAINER_OPTIONS;
+use api_typed::app::APP_LABEL;
+use api_typed::container_options::PodOptions;
 use api_typed::object::Object as _;
 use client::core::event_correlator::EventType;
-use directory_core::{FILES, FILES_PREFIX, Layout, PACKED};
+use directory_core::{
+    FILES, FILES_PREFIX, Layout, NO_VERSION, NOT_REPLACED, PACKED, skipped_prefix,
+};
 use directory_store::{Store, Switched};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nix::mount::{MsFlags, mount};
@@ -83,9 +88,40 @@ pub(crate) async fn hand_over(node: &KubeletContext, pod: &Pod, others: &[Arc<Po
 fn annotated_volumes(pod: &Pod) -> impl Iterator<Item = (&Volume, &str)> {
     let volumes = pod::spec(pod).volumes.iter().flatten();
     volumes.filter_map(move |volume| {
-        let value = pod.annotation(&format!("{FILES_PREFIX}{}", volume.name))?;
-        Some((volume, value))
+        match pod.annotation(&format!("{FILES_PREFIX}{}", volume.name)) {
+            Some(value) => Some((volume, value)),
+            None if is_seeded(pod, volume) => Some((volume, NO_VERSION)),
+            None => None,
+        }
     })
+}
+
+/// Returns whether the pod of an App fills a claim from the image of a project directory. Earlier
+/// versions of Orlop wrote such templates, and a rollback can return to them.
+fn is_seeded(pod: &Pod, volume: &Volume) -> bool {
+    if pod.label(APP_LABEL).is_none() || volume.persistent_volume_claim.is_none() {
+        return false;
+    }
+    // With an invalid annotation, no container runs.
+    let Some(Ok(options)) = pod.annotation(CONTAINER_OPTIONS).map(PodOptions::parse) else {
+        return false;
+    };
+
+    for container in pod::all_containers(pod) {
+        for mount in container.volume_mounts.iter().flatten() {
+            if mount.name == volume.name
+                && let Some(options) = options.0.get(&container.name)
+                && let Some(seed) = options.seed.get(&mount.mount_path)
+                && seed
+                    .volume
+                    .as_ref()
+                    .is_some_and(|image| image.starts_with("files-"))
+            {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 /// Returns the newest of `others` that has the same claim, and the version that it names.
@@ -154,7 +190,8 @@ async fn switch(
     let message = match switched.await? {
         Switched::Done(skipped) if skipped.is_empty() => return Ok(()),
         Switched::Done(skipped) => format!(
-            "A service has changed these files of the volume {name:?}, so they stay: {}",
+            "{}{}",
+            skipped_prefix(name, version),
             Vec::from_iter(skipped).join(", ")
         ),
         Switched::UnknownVersion => format!(
@@ -163,7 +200,7 @@ async fn switch(
         ),
     };
     node.recorder
-        .event(pod, EventType::Warning, "FilesNotReplaced", message);
+        .event(pod, EventType::Warning, NOT_REPLACED, message);
     Ok(())
 }
 
@@ -204,4 +241,36 @@ fn confined<T: Send>(
         rustix::process::chdir(root)?;
         work(root)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn template_from_before_the_versions_names_no_version() {
+        let seeds = [
+            (json!({"volume": "files-a"}), Some(NO_VERSION)),
+            (json!({}), None),
+        ];
+        for (seed, expected) in seeds {
+            let options = json!({"web": {"seed": {"/a": seed}}}).to_string();
+            let mounts = json!([{"name": "a", "mountPath": "/a"}]);
+            let pod = json!({
+                "metadata": {
+                    "labels": {APP_LABEL: "shop"},
+                    "annotations": {CONTAINER_OPTIONS: options},
+                },
+                "spec": {
+                    "containers": [{"name": "web", "volumeMounts": mounts}],
+                    "volumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "a"}}],
+                },
+            });
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let version = annotated_volumes(&pod).next().map(|(_, version)| version);
+            assert_eq!(version, expected);
+        }
+    }
 }

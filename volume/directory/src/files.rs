@@ -4,13 +4,18 @@ use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, BufReader, ErrorKind, Read as _, Write};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use directory_core::{Content, Entry, ancestors, is_valid_path};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps};
 use serde::de::DeserializeOwned;
 
 const NANOSECONDS: i64 = 1_000_000_000;
+const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
+const SPACE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Writer that [waits for space](wait_for_space).
+pub(crate) struct WaitingWriter<W>(pub W);
 
 /// Discards what is written to it, and fails after its deadline.
 struct Sink(Option<Instant>);
@@ -37,6 +42,20 @@ pub(crate) fn at(path: &str, error: &io::Error) -> io::Error {
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+/// Repeats a write while the volume is full, for a limited time. A node gives space to a thin
+/// volume in steps, and an upload can be faster than that.
+pub(crate) fn wait_for_space<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let deadline = Instant::now() + SPACE_TIMEOUT;
+    loop {
+        match write() {
+            Err(error) if error.kind() == ErrorKind::StorageFull && Instant::now() < deadline => {
+                std::thread::sleep(SPACE_INTERVAL);
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Decodes a JSON file of at most `limit` bytes.
@@ -126,6 +145,18 @@ pub(crate) fn set_time(path: &Path, entry: &Entry) -> io::Result<()> {
         &times,
         AtFlags::SYMLINK_NOFOLLOW,
     )?)
+}
+
+// === impl WaitingWriter ===
+
+impl<W: Write> Write for WaitingWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        wait_for_space(|| self.0.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 // === impl Sink ===

@@ -7,7 +7,7 @@ use std::path::Path;
 use directory_core::{Change, Content, Current, NO_VERSION, Record, Request, Tree, Version};
 use serde::Serialize;
 
-use crate::files::{self, if_exists};
+use crate::files::{self, WaitingWriter, if_exists, wait_for_space};
 use crate::store::{CHANGES, MAX_CHANGES_BYTES, PARENT, RECORD, Store, slots, write_link};
 use crate::switch::{lineage, switch_with_limit};
 
@@ -85,7 +85,7 @@ fn begin(store: &Store, id: &str, version: &Version) -> io::Result<Vec<usize>> {
     prune(store, id)?;
     let directory = store.version(id)?;
     if store.parent(id)?.is_none() {
-        store.create_directory(&directory)?;
+        wait_for_space(|| store.create_directory(&directory))?;
         write_json(&directory.join(CHANGES), &version.changes)?;
         write_json(&directory.join(RECORD), &version.record)?;
     }
@@ -121,7 +121,8 @@ fn is_result(change: &Change, content: &Content) -> bool {
 }
 
 fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    fs::write(path, serde_json::to_vec(value)?)
+    let bytes = serde_json::to_vec(value)?;
+    WaitingWriter(wait_for_space(|| File::create(path))?).write_all(&bytes)
 }
 
 /// Writes the uploaded files into their slots.
@@ -134,8 +135,8 @@ fn receive(store: &Store, id: &str, positions: Vec<usize>, input: &mut dyn Read)
             return Err(io::Error::other("the upload does not fit its version"));
         };
         let mut bytes = Read::take(&mut *input, change.upload_size().unwrap_or(0));
-        let copied =
-            File::create(&temporary).and_then(|mut file| Content::copy(&mut bytes, &mut file));
+        let copied = wait_for_space(|| File::create(&temporary))
+            .and_then(|file| Content::copy(&mut bytes, &mut WaitingWriter(file)));
         let content = match copied {
             Ok(content) => content,
             Err(error) => {
@@ -154,7 +155,7 @@ fn receive(store: &Store, id: &str, positions: Vec<usize>, input: &mut dyn Read)
             )));
         }
         let [_, slot] = slots(&directory, position);
-        fs::rename(&temporary, slot)?;
+        wait_for_space(|| fs::rename(&temporary, &slot))?;
     }
 
     // Only the end of the input confirms that the sender has succeeded.

@@ -30,6 +30,8 @@ const POSITION: &str = "position";
 const PARTIAL: &str = ".partial";
 /// Directory that becomes [`FILES`].
 const NESTING: &str = ".orlop-nesting";
+/// Maximum number of listings in one attempt to nest. A tenant can make the root never get empty.
+const MAX_NESTING_ROUNDS: usize = 20;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Volume of a project directory.
@@ -102,14 +104,20 @@ impl Store {
         }
         let nesting = self.root.join(NESTING);
         fs::create_dir_all(&nesting)?;
-        loop {
-            let names = self.loose_files()?;
-            if names.is_empty() {
-                break;
-            }
-            for name in names {
+        if !nesting.symlink_metadata()?.is_dir() {
+            return Err(io::Error::other(format!(
+                "{NESTING} is not a directory; delete it"
+            )));
+        }
+        for _ in 0..MAX_NESTING_ROUNDS {
+            for name in self.loose_files()? {
                 fs::rename(self.root.join(&name), nesting.join(&name))?;
             }
+        }
+        if !self.loose_files()?.is_empty() {
+            return Err(io::Error::other(format!(
+                "not all files have moved into {FILES} yet"
+            )));
         }
 
         let root = self.root.metadata()?;

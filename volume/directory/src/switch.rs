@@ -2,7 +2,7 @@
 //!
 //! Versions form a tree, because a deployment can follow a rollback. A switch reverts versions up
 //! to the common ancestor, and then applies versions down to the target. It never replaces or
-//! removes a file that the service has changed.
+//! removes a file that the service has changed, unless the user has forced that change.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,17 +11,15 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use directory_core::{ANY_VERSION, Content, Entry, NO_VERSION};
+use directory_core::{ANY_VERSION, Change, Content, Entry, MAX_REPORTED, NO_VERSION};
 
 use crate::files::{self, if_exists};
 use crate::store::{MAX_CHANGES_BYTES, Store, slots};
 
 /// Maximum number of ancestors to follow. A tenant could make them a cycle.
 const MAX_ANCESTORS: usize = 100;
-/// Time after which a switch reads no more files. A sparse file can have terabytes.
-const READ_TIMEOUT: Duration = Duration::from_secs(600);
-/// Maximum number of paths in [`Switched::Done`].
-const MAX_REPORTED: usize = 10;
+/// Time after which a switch fails. A tenant can forge long versions, and huge sparse files.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Result of a switch.
 #[derive(Debug, PartialEq, Eq)]
@@ -54,6 +52,7 @@ struct Replacement<'a> {
     to: Option<&'a Entry>,
     from_slot: PathBuf,
     to_slot: PathBuf,
+    is_forced: bool,
 }
 
 /// Gives the live files the version `target`. Blocks.
@@ -75,7 +74,7 @@ pub(crate) fn switch_with_limit(
     let mut switch = Switch {
         store,
         max_changes_bytes,
-        deadline: Instant::now() + READ_TIMEOUT,
+        deadline: Instant::now() + TIMEOUT,
         skipped: BTreeSet::new(),
     };
 
@@ -132,8 +131,45 @@ fn is_directory(entry: Option<&Entry>) -> bool {
 // === impl Switch ===
 
 impl Switch<'_> {
+    fn check_deadline(&self) -> io::Result<()> {
+        if Instant::now() > self.deadline {
+            return Err(ErrorKind::TimedOut.into());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the service has changed or deleted a file that a version has added.
+    fn has_changed_addition(&self, version: &Path, changes: &[Change]) -> io::Result<bool> {
+        let root = self.store.live()?;
+        for (position, change) in changes.iter().enumerate() {
+            self.check_deadline()?;
+            let (None, Some(size)) = (&change.before, change.upload_size()) else {
+                continue;
+            };
+            // A file that is in its slot is not live.
+            let [_, slot] = slots(version, position);
+            if files::metadata(&slot)?.is_some() {
+                continue;
+            }
+
+            let path = &change.path;
+            if !files::is_reachable(&root, path)?
+                || files::metadata(&root.join(path))?.is_none_or(|found| found.len() != size)
+            {
+                return Ok(true);
+            }
+            let added = change.after.as_ref();
+            let live = files::observe(&root, path, added, Some(self.deadline))?;
+            if content(live.as_ref()) != content(added) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Applies or reverts the changes of one version.
     fn step(&mut self, id: &str, direction: Direction) -> io::Result<()> {
+        self.check_deadline()?;
         let store = self.store;
         let root = store.live()?;
         let version = store.version(id)?;
@@ -154,18 +190,28 @@ impl Switch<'_> {
                 to,
                 from_slot,
                 to_slot,
+                is_forced: change.is_forced && direction == Direction::Apply,
             }
         });
+
+        // The added files can be one set of data, of which a part is useless.
+        let keeps_additions =
+            direction == Direction::Revert && self.has_changed_addition(&version, &changes)?;
         store.set_position(id, true)?;
 
         // A directory is removed after its content, and created before its content.
         let removals = replacements.clone().rev().filter(|next| next.to.is_none());
         let others = replacements.clone().filter(|next| next.to.is_some());
         for replacement in removals.chain(others) {
+            self.check_deadline()?;
             let path = replacement.path;
-            let is_done = replacement
-                .run(self.deadline)
-                .map_err(|error| files::at(path, &error))?;
+            let is_done = if keeps_additions && replacement.to.is_none() {
+                is_directory(replacement.from)
+            } else {
+                replacement
+                    .run(self.deadline)
+                    .map_err(|error| files::at(path, &error))?
+            };
             if !is_done && self.skipped.len() < MAX_REPORTED {
                 self.skipped.insert(path.to_owned());
             }
@@ -173,6 +219,7 @@ impl Switch<'_> {
 
         // Adding their content has changed the times of the new directories.
         for Replacement { path, from, to, .. } in replacements {
+            self.check_deadline()?;
             if let (None, Some(entry)) = (from, to)
                 && entry.is_directory()
                 && files::is_reachable(&root, path)?
@@ -211,8 +258,9 @@ impl Replacement<'_> {
 
         // A file of another size is the service's file, however large it has become.
         let sizes = [self.from, self.to].map(|side| side.and_then(Entry::size));
-        if files::metadata(&file)?
-            .is_some_and(|found| found.is_file() && !sizes.contains(&Some(found.len())))
+        if !self.is_forced
+            && files::metadata(&file)?
+                .is_some_and(|found| found.is_file() && !sizes.contains(&Some(found.len())))
         {
             return Ok(false);
         }
@@ -231,7 +279,8 @@ impl Replacement<'_> {
         }
 
         // A crash can leave the path empty, so only an existing file counts as the service's file.
-        if (live.is_some() && content(live) != content(self.from)) || !self.prepare_slot()? {
+        let is_changed = live.is_some() && content(live) != content(self.from);
+        if (is_changed && !self.is_forced) || !self.prepare_slot()? {
             return Ok(false);
         }
         if is_directory(live) {

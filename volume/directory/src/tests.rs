@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use directory_core::{Change, Content, Entry, FILES, Layout, Record, Request, Version};
 use rustix::process::{getegid, geteuid};
 
+use crate::files::WaitingWriter;
 use crate::{Store, Switched, respond, switch};
 
 struct Volume {
@@ -44,6 +45,7 @@ impl Volume {
             path: (*path).to_owned(),
             before: entry(before),
             after: entry(after),
+            is_forced: id == "forced",
         });
         let version = Version {
             parent: parent.to_owned(),
@@ -211,4 +213,64 @@ fn file_that_has_grown_is_not_read() {
 
     switch(&volume.store, "none").unwrap();
     assert!(volume.path("a").exists());
+}
+
+#[test]
+fn nesting_ends_although_renames_move_nothing() {
+    let volume = Volume::new();
+    let [file, nesting] = ["x", ".orlop-nesting"].map(|name| volume.root.path().join(name));
+    fs::write(&file, "").unwrap();
+    std::os::unix::fs::symlink(".", &nesting).unwrap();
+    switch(&volume.store, "none").unwrap_err();
+
+    fs::remove_file(&nesting).unwrap();
+    fs::create_dir(&nesting).unwrap();
+    fs::hard_link(file, nesting.join("x")).unwrap();
+    switch(&volume.store, "none").unwrap_err();
+}
+
+#[test]
+fn rollback_keeps_all_added_files_if_the_service_has_changed_any() {
+    let volume = Volume::new();
+    volume.add("v1", "none", &[["a", "", "1"], ["b", "", "1"]]);
+    volume.files_at("v1");
+    fs::write(volume.path("a"), "x").unwrap();
+    assert_eq!(volume.files_at("none"), ["x", "1", ""]);
+    assert_eq!(volume.files_at("v1"), ["x", "1", ""]);
+}
+
+#[test]
+fn only_a_forced_change_replaces_what_the_service_wrote_at_its_end() {
+    for (id, expected) in [("v2", "saved"), ("forced", "2")] {
+        let volume = Volume::new();
+        volume.add("v1", "none", &[["a", "", "1"]]);
+        volume.add(id, "v1", &[["a", "1", "2"]]);
+        fs::write(volume.path("a"), "saved").unwrap();
+        assert_eq!(volume.files_at(id), [expected, "", ""]);
+        assert_eq!(volume.files_at("v1"), ["saved", "", ""]);
+    }
+}
+
+#[test]
+fn write_waits_until_a_thin_volume_has_space() {
+    struct Thin {
+        is_full: bool,
+    }
+    impl io::Write for Thin {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            if std::mem::take(&mut self.is_full) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    Content::copy(
+        &mut "1".as_bytes(),
+        &mut WaitingWriter(Thin { is_full: true }),
+    )
+    .unwrap();
 }

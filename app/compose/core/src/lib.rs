@@ -60,6 +60,7 @@ pub use outputs::{
     Build, BuildSecret, MountSource, PACKED_FILE, PullPolicy, Refused, Requirements, Translation,
 };
 pub use plan::{Current, is_downgrade, plan, summary};
+pub use project_paths::client_path;
 pub use replicas::{replica_remarks, replicate_by_default};
 pub use secret::HashedSecret;
 pub use selection::Selected;

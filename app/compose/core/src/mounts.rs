@@ -351,11 +351,14 @@ fn from_source(name: &str, source: &Source) -> Mounted {
             claim,
             version,
             layout,
+            part,
             is_file,
         } => Mounted {
-            fields: match layout {
-                Layout::Nested => nested(*is_file),
-                Layout::Flat => json!({"subPath": is_file.then_some(PACKED_FILE)}),
+            fields: match (layout, part) {
+                (Layout::Nested, Some(part)) => json!({"subPath": format!("{FILES}/{part}")}),
+                (Layout::Flat, Some(part)) => json!({"subPath": part}),
+                (Layout::Nested, None) => nested(*is_file),
+                (Layout::Flat, None) => json!({"subPath": is_file.then_some(PACKED_FILE)}),
             },
             read_only: *is_file,
             files: version.clone(),

@@ -107,7 +107,11 @@ pub struct MountSource {
     pub claim: String,
     /// Whether a service mounts it without `:ro`.
     pub is_written: bool,
-    /// Services that name it in `volumes`.
+    /// The nearest project path around it that a service writes to.
+    pub written_outer: Option<PathBuf>,
+    /// The project paths in it that services write to.
+    pub written_inner: Vec<PathBuf>,
+    /// Services that name it in `volumes`, or read a part of its claim.
     pub(crate) services: BTreeSet<String>,
     /// Whether the project writes it only as an absolute path.
     pub(crate) is_absolute: bool,

@@ -32,11 +32,9 @@ struct Uses<'a> {
 
 /// Returns the name and the source of each project path, and adds the claims of directories.
 pub(crate) fn plan<'a>(cx: &mut Context<'a>) -> BTreeMap<&'a Path, (String, Source)> {
-    let all = collect_uses(cx.project);
-    let mut sources = BTreeMap::new();
-    for uses in all.values() {
-        let mount = uses.requirement();
-        if mount.stays_on_node(&cx.inputs.cluster) {
+    let mut all = Vec::new();
+    for uses in collect_uses(cx.project).into_values() {
+        if uses.requirement().stays_on_node(&cx.inputs.cluster) {
             let message = format!(
                 "stays a path of the node, because the service has written there; to copy the \
                  project's directory into a claim instead, write {}",
@@ -45,34 +43,95 @@ pub(crate) fn plan<'a>(cx: &mut Context<'a>) -> BTreeMap<&'a Path, (String, Sour
             cx.warn(&uses.key(), message);
             continue;
         }
-        sources.insert(uses.path, (uses.name.clone(), source(cx, uses, &mount)));
-        cx.requirements.mounts.push(mount);
+        all.push(uses);
     }
 
-    // Each claim is a file system of its own.
-    let is_claim = |path: &Path| matches!(sources.get(path), Some((_, Source::Data { .. })));
-    for inner in all.values() {
-        let is_missing = cx.inputs.paths.get(inner.path) == Some(&LocalPath::Missing);
-        let outer = inner.path.ancestors().skip(1).find(|path| is_claim(path));
-        if let Some(outer) = outer.and_then(|path| all.get(path))
-            && (is_claim(inner.path) || is_missing)
-        {
-            let message = format!(
-                "does not share its files with {}; use one named volume with subpath",
-                outer.name
-            );
-            cx.warn(&inner.key(), message);
+    // Each directory comes before the paths in it.
+    let mut sources: BTreeMap<&Path, (String, Source)> = BTreeMap::new();
+    for uses in &all {
+        let mount = requirement_among(uses, &all);
+        let outer = mount
+            .written_outer
+            .as_deref()
+            .and_then(|path| sources.get(path));
+        let shared = outer.and_then(|(name, outer)| share(cx, uses, &mount, name, outer));
+        let source = shared.unwrap_or_else(|| source(cx, uses, &mount));
+        if mount.is_written && matches!(source, Source::Data { is_file: false, .. }) {
+            warn_outer_readers(cx, uses, &all);
         }
+        sources.insert(uses.path, (uses.name.clone(), source));
+        cx.requirements.mounts.push(mount);
     }
     sources
 }
 
+/// Returns the requirement of a path, with its relations to the paths around it and in it.
+fn requirement_among(uses: &Uses<'_>, all: &[Uses<'_>]) -> MountSource {
+    let mut mount = uses.requirement();
+    for other in all {
+        if other.contains(uses) && other.is_written() {
+            mount.written_outer = Some(other.path.to_owned());
+        } else if uses.contains(other) && other.is_written() {
+            mount.written_inner.push(other.path.to_owned());
+        } else if uses.contains(other) && uses.is_written() {
+            mount.services.extend(other.services.iter().cloned());
+        }
+    }
+    mount
+}
+
+/// Returns a read-only directory as a part of the claim around it, and warns about other paths. A
+/// written directory has its own claim, so that its data does not depend on other mounts.
+fn share(
+    cx: &mut Context<'_>,
+    uses: &Uses<'_>,
+    mount: &MountSource,
+    outer_name: &str,
+    outer: &Source,
+) -> Option<Source> {
+    let local = cx.inputs.paths.get(uses.path)?;
+    if mount.is_written || !matches!(local, LocalPath::Missing | LocalPath::Directory(None)) {
+        let message = format!(
+            "does not share its files with {outer_name}; if it must, mount a directory with :ro, \
+             or use one named volume with subpath"
+        );
+        cx.warn(&uses.key(), message);
+        return None;
+    }
+
+    let depth = mount.written_outer.as_ref()?.iter().count();
+    let names = uses
+        .path
+        .iter()
+        .skip(depth)
+        .map(|name| name.to_string_lossy());
+    let mut shared = outer.clone();
+    let Source::Data { part, .. } = &mut shared else {
+        return None;
+    };
+    *part = Some(Vec::from_iter(names).join("/"));
+    Some(shared)
+}
+
+/// Warns at the read-only mounts around a written directory, because they lack its files.
+fn warn_outer_readers(cx: &mut Context<'_>, inner: &Uses<'_>, all: &[Uses<'_>]) {
+    for outer in all {
+        if outer.contains(inner)
+            && !outer.is_written()
+            && !outer.services.is_subset(&inner.services)
+        {
+            let name = &inner.name;
+            let message = format!(
+                "lacks the files of {name}, which is a volume; to read them, mount {name} too"
+            );
+            cx.warn(&outer.key(), message);
+        }
+    }
+}
+
 /// Returns the project path of a mount, and how it was written. A path belongs to the project if it
 /// is relative, or lies in the project's directory. A named volume can bind such a path.
-pub(crate) fn client_path<'a>(
-    project: &'a Project,
-    mount: &'a Mount,
-) -> Option<(&'a Path, &'a Path)> {
+pub fn client_path<'a>(project: &'a Project, mount: &'a Mount) -> Option<(&'a Path, &'a Path)> {
     let source = mount.source.as_deref()?;
     let absolute = match mount.kind {
         MountKind::Bind => match &mount.relative_source {
@@ -258,6 +317,7 @@ fn claim<'a>(
         claim: mount.claim.clone(),
         version: (!cx.options.plain).then(|| version.to_owned()),
         layout: seeded_claims::claim_layout(cluster.claim(&mount.claim)),
+        part: None,
         is_file,
     }
 }
@@ -288,6 +348,14 @@ impl<'a> Uses<'a> {
         writable.map(|(_, key)| key)
     }
 
+    fn is_written(&self) -> bool {
+        self.writers().next().is_some()
+    }
+
+    fn contains(&self, other: &Uses<'_>) -> bool {
+        other.path != self.path && other.path.starts_with(self.path)
+    }
+
     /// Returns the key at which messages about the path are reported.
     fn key(&self) -> Key<'a> {
         let first = self.mounts.first().map(|(_, key)| key);
@@ -300,8 +368,10 @@ impl<'a> Uses<'a> {
             name: self.name.clone(),
             repository: path_name("files", &self.name),
             claim: path_name("data", &self.name),
-            is_written: self.writers().next().is_some(),
+            is_written: self.is_written(),
             services: self.services.clone(),
+            written_outer: None,
+            written_inner: Vec::new(),
             is_absolute: self.is_absolute,
         }
     }

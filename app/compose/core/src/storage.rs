@@ -31,6 +31,8 @@ pub(crate) enum Source {
         claim: String,
         version: Option<String>,
         layout: Layout,
+        /// The mounted directory among the files, unless all files are mounted.
+        part: Option<String>,
         is_file: bool,
     },
     /// Secret with the files of a project path, which the node unpacks.

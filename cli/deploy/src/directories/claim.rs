@@ -23,6 +23,7 @@ use tokio::task::spawn_blocking;
 use volume_files::claims;
 
 use super::messages;
+use super::skipped::Uploaded;
 use super::volume::{self, Volume};
 use crate::draft::Deployment;
 use crate::local_files::LocalFiles;
@@ -50,7 +51,7 @@ pub struct ClaimCopy {
     pub conflicts: Vec<String>,
     /// Version that the pods name. `None` leaves them as they are.
     id: Option<String>,
-    files: LocalFiles,
+    pub files: LocalFiles,
     /// The part of the fingerprint that describes the local files.
     summary: String,
 }
@@ -196,7 +197,10 @@ impl Comparison<'_, '_> {
         let project = self.project.directory.clone();
         let mut files = copy.files;
         let hashed = spawn_blocking(move || {
-            files.checkout.git = files.git_statuses(&project);
+            if !files.is_file {
+                files.checkout.git = files.git_statuses(&project);
+                files.checkout.ignored = files.newly_ignored(&record);
+            }
             files.hash(&record).map(|()| files)
         });
         copy.files = hashed.await??;
@@ -321,6 +325,10 @@ impl ClaimCopy {
             let uploaded = volume.upload(id, version, &self.files, is_unused).await;
             volume.close().await;
             uploaded?;
+            deployment.uploaded.push(Uploaded {
+                mount: self.mount.clone(),
+                id: id.clone(),
+            });
         }
 
         if let Some(claim) = claims::find(&target.client, &target.namespace, name).await? {

@@ -4,15 +4,20 @@ use std::path::Path;
 
 use api_typed::size::human_size;
 use compose_core::MountSource;
-use directory_core::{Change, Entry};
+use directory_core::{Change, Checkout, Entry, GitStatus};
 use explain_types::shell::quote;
 
+use super::claim::ClaimCopy;
 use crate::draft::Deployment;
 
 /// Maximum number of files that a message names for one directory.
 const MAX_NAMED: usize = 5;
 /// Beginnings of the arguments whose values must not appear in a log.
 const SECRET_FLAGS: [&str; 5] = ["--token", "--password", "--env", "-e", "--build-arg"];
+/// End of a refusal whose advice names a directory.
+const WHOLE_DIRECTORY: &str = "\n\
+    That decides for all your changes in the directory; name a file instead if it stands alone.\n\
+    Replace a database only with `orlop volume import`, which also removes the cluster's journals";
 
 /// Returns the path inside of a mounted directory that the value of a flag names.
 pub fn path_in(mount: &MountSource, chosen: &str) -> Option<String> {
@@ -50,6 +55,7 @@ pub fn steps(mount: &MountSource, changes: &[Change]) -> Vec<String> {
         path,
         before,
         after,
+        ..
     } in changes
     {
         match (before, after) {
@@ -88,39 +94,52 @@ pub fn absent(mount: &MountSource, paths: &[String]) -> String {
     )
 }
 
+/// Returns whether the advice for conflicts names their whole directory. A file that Git does not
+/// track can be a part of a database, whose files must all come from one side.
+fn needs_whole_directory(checkout: &Checkout, conflicts: &[String]) -> bool {
+    conflicts.len() > MAX_NAMED
+        || conflicts
+            .iter()
+            .any(|path| checkout.git_status(path) != GitStatus::Tracked)
+}
+
 /// Returns the refusal for the files that both sides have changed.
-pub fn refusal(deployment: &Deployment<'_>, conflicts: &[(&MountSource, &[String])]) -> String {
+pub fn refusal(deployment: &Deployment<'_>, claims: &[&ClaimCopy]) -> String {
     let mut lists = Vec::new();
     let mut chosen = Vec::new();
-    for (mount, paths) in conflicts {
-        lists.push(list(mount, paths));
-        if paths.len() > MAX_NAMED {
+    let mut remark = "";
+    for claim in claims {
+        let mount = &claim.mount;
+        lists.push(list(mount, &claim.conflicts));
+        if needs_whole_directory(&claim.files.checkout, &claim.conflicts) {
             chosen.push(mount.name.clone());
+            remark = WHOLE_DIRECTORY;
         } else {
-            chosen.extend(paths.iter().map(|path| in_project(mount, path)));
+            chosen.extend(claim.conflicts.iter().map(|path| in_project(mount, path)));
         }
     }
 
-    let command = repetition(deployment);
-    let with = |flag: &str| {
-        let flags = chosen.iter().map(|path| format!("{flag} {}", quote(path)));
-        format!("{command} {}", Vec::from_iter(flags).join(" "))
+    let command = match deployment.review {
+        Some(_) => repetition(),
+        None => "deploy first, with".to_owned(),
     };
     format!(
-        "both you and a service have changed {}, so nothing was deployed\n\
-         To replace the service's version with yours, {}\n\
-         To keep the service's version, {}",
+        "both you and a service or another checkout have changed {}, so nothing was deployed\n\
+         To replace the cluster's version with yours, {command} {}\n\
+         To keep the cluster's version, {command} {}{remark}",
         lists.join(", "),
-        with("--use-local"),
-        with("--use-cluster")
+        flags("--use-local", &chosen),
+        flags("--use-cluster", &chosen)
     )
 }
 
+/// Returns a flag for each path.
+pub fn flags(flag: &str, paths: &[String]) -> String {
+    Vec::from_iter(paths.iter().map(|path| format!("{flag} {}", quote(path)))).join(" ")
+}
+
 /// Returns the beginning of the advice to deploy with further flags.
-fn repetition(deployment: &Deployment<'_>) -> String {
-    if deployment.review.is_none() {
-        return "deploy first, with".to_owned();
-    }
+pub fn repetition() -> String {
     let mut command = "run: orlop".to_owned();
     for argument in std::env::args_os().skip(1) {
         let argument = argument.to_string_lossy();
@@ -130,4 +149,19 @@ fn repetition(deployment: &Deployment<'_>) -> String {
         command = format!("{command} {}", quote(&argument));
     }
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tracked_files_are_chosen_singly() {
+        let checkout = Checkout {
+            git: Some([("app.conf".to_owned(), GitStatus::Tracked)].into()),
+            ..Checkout::default()
+        };
+        assert!(!needs_whole_directory(&checkout, &["app.conf".to_owned()]));
+        assert!(needs_whole_directory(&checkout, &["app.db".to_owned()]));
+    }
 }

@@ -34,3 +34,12 @@ pub const PACKED: &str = "packed";
 pub const INDEX: &str = "index";
 /// Directory of a volume that has the live files.
 pub const FILES: &str = "orlop-files";
+/// Reason of the event with which a node reports the files that a switch has skipped.
+pub const NOT_REPLACED: &str = "FilesNotReplaced";
+/// Maximum number of paths in that event.
+pub const MAX_REPORTED: usize = 10;
+
+/// Returns the beginning of that event's message. The paths follow, separated by `, `.
+pub fn skipped_prefix(volume: &str, version: &str) -> String {
+    format!("A service has changed files of the volume {volume:?}, so these stay in {version}: ")
+}

@@ -29,6 +29,8 @@ pub struct Checkout {
     pub files: Tree,
     /// Status of the paths that Git does not ignore. `None` outside of a repository.
     pub git: Option<BTreeMap<String, GitStatus>>,
+    /// Deployed paths that the checkout lacks, and that Git now ignores.
+    pub ignored: BTreeSet<String>,
     /// Paths that the user may not read. Their state is unknown.
     pub unreadable: Vec<String>,
 }
@@ -78,11 +80,18 @@ impl Checkout {
         defaults.any(|default| mode == default || mode == default & 0o666)
     }
 
-    fn git_status(&self, path: &str) -> GitStatus {
+    /// Returns what Git does with a file of the checkout.
+    pub fn git_status(&self, path: &str) -> GitStatus {
         match &self.git {
             Some(listed) => listed.get(path).copied().unwrap_or(GitStatus::Ignored),
             None => GitStatus::Untracked,
         }
+    }
+
+    /// Returns whether the checkout is known to lack a path.
+    fn lacks(&self, path: &str) -> bool {
+        !self.files.contains_key(path)
+            && !self.unreadable.iter().any(|outer| is_within(path, outer))
     }
 
     fn is_empty(&self) -> bool {
@@ -120,10 +129,14 @@ impl Merge<'_> {
                 // `git clean` removes such files from the same checkout too.
                 GitStatus::Ignored => false,
             };
-            if (has_had_it && !is_empty) || self.choices.local.contains(path) {
+            // After `git rm --cached`, Git removes the file from all other checkouts.
+            if has_had_it && !is_empty && !self.checkout.ignored.contains(path) {
                 paths.insert(path.clone());
             }
         }
+
+        let named = self.choices.local.iter();
+        paths.extend(named.filter(|path| self.checkout.lacks(path)).cloned());
         paths
     }
 
@@ -165,9 +178,14 @@ impl Merge<'_> {
         let is_named = local_choice == Some(path.len());
         let needs_content = is_directory || is_named || content(local) != base_content;
 
+        // Each checkout has its own ignored files, so a difference between them is no edit.
+        let is_foreign = local.is_some()
+            && self.checkout.git_status(path) == GitStatus::Ignored
+            && base.is_some_and(|base| base.checkout != self.checkout.id);
+
         let source = if !needs_content || content(local) == content(live) {
             live
-        } else if content(live) == base_content
+        } else if (content(live) == base_content && !is_foreign)
             || local_choice.is_some()
             || (is_directory && live.is_none())
         {
@@ -190,6 +208,7 @@ impl Merge<'_> {
                 path: path.to_owned(),
                 before: live.cloned(),
                 after,
+                is_forced: local_choice.is_some(),
             });
         }
     }
@@ -236,11 +255,10 @@ impl Merge<'_> {
 
     /// Returns the files of the record that the checkout is known to lack.
     fn lacking(&self) -> impl Iterator<Item = (&String, &Deployed)> {
-        self.record.files.iter().filter(|(path, _)| {
-            let mut unreadable = self.checkout.unreadable.iter();
-            !self.checkout.files.contains_key(*path)
-                && !unreadable.any(|outer| is_within(path, outer))
-        })
+        self.record
+            .files
+            .iter()
+            .filter(|(path, _)| self.checkout.lacks(path))
     }
 
     fn next_record(&self, changed: &BTreeSet<String>) -> Record {

@@ -56,6 +56,9 @@ pub struct Change {
     pub before: Option<Entry>,
     /// The file after the change.
     pub after: Option<Entry>,
+    /// Whether the change also replaces what the service writes after the comparison.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_forced: bool,
 }
 
 /// Result of one deployment.

@@ -29,7 +29,7 @@ fn tree(text: &str, user: u32) -> Tree {
     tree
 }
 
-/// Returns a checkout in which Git tracks `*.conf` and ignores `*.db`.
+/// Returns a checkout in which Git tracks `*.conf` and ignores `*.db` and a missing `local.conf`.
 fn checkout(text: &str, user: u32) -> Checkout {
     let files = tree(text, user);
     let mut git = BTreeMap::new();
@@ -46,6 +46,7 @@ fn checkout(text: &str, user: u32) -> Checkout {
         mode: 0o755,
         files,
         git: Some(git),
+        ignored: BTreeSet::from(["local.conf".to_owned()]),
         unreadable: Vec::new(),
     }
 }
@@ -156,6 +157,22 @@ fn innermost_choice_resolves_a_conflict() {
         ["d=/ d/a=1", "d=/ d/a=2", "d=/ d/a=3", ""],
         ["d=/ d/b=1", "d=/ d/b=1", "d=/ d/b=3", "d/b=1:644:1"],
         ["d=/ d/b=1", "d=/", "d=/ d/b=3", "-d/b"],
+        ["d=/", "d=/", "d=/ d/b=3", "-d/b"],
+        ["a.db=1", "a.db=2", "a.db=1", "a.db=2:644:1"],
     ];
     check(2, &choices, &rows);
+}
+
+#[test]
+fn ignored_files_of_another_checkout_replace_and_delete_nothing() {
+    let rows = [
+        ["a.db=1", "a.db=2", "a.db=1", "!a.db"],
+        ["local.conf=1 c=1", "c=1", "local.conf=1", ""],
+    ];
+    check(2, &Choices::default(), &rows);
+    check(
+        1,
+        &Choices::default(),
+        &[["a.db=1", "a.db=2", "a.db=1", "a.db=2:644:1"]],
+    );
 }
