@@ -255,7 +255,7 @@ impl AppController {
             obstacle: obstacle.as_deref(),
         };
         let failure = phases.advance(status, plan);
-        let problem = obstacle.clone().or_else(|| rollout.problem(&view));
+        let problem = phases.problem();
         status.workloads = rollout
             .workloads
             .iter()

@@ -75,6 +75,22 @@ impl Phases<'_> {
         self.observe(status, &last, plan)
     }
 
+    /// Returns why the target revision is not ready, or why the rollback has not ended.
+    pub fn problem(&self) -> Option<String> {
+        if let Some(obstacle) = self.obstacle {
+            return Some(obstacle.to_owned());
+        }
+
+        // Nothing is pruned while a task runs.
+        if self.view.stage == Stage::RollingBack
+            && !self.removed.is_empty()
+            && let Some(job) = self.rollout.protected.first()
+        {
+            return Some(jobs::waiting_for(job));
+        }
+        self.rollout.problem(self.view)
+    }
+
     /// Returns whether a rollback keeps an object of the failed revision, because pods of that
     /// revision may still use the object.
     pub fn is_needed_in_rollback(
