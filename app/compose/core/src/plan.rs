@@ -12,8 +12,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::app::{
-    App, AppObjects, AppSpec, JobRuns, ObjectId, Phase, SERVICE_LABEL, SpecError, Workload,
-    WorkloadKind, is_stopped, overlap, stops_first,
+    App, AppObjects, AppSpec, JobRuns, ObjectId, Phase, RollbackPolicy, SERVICE_LABEL, SpecError,
+    Workload, WorkloadKind, is_stopped, overlap, stops_first,
 };
 use api_typed::object::Object as _;
 use command_plan::{Action, Impact, Object, Plan, Step};
@@ -105,6 +105,16 @@ pub fn plan(
 
         pending = AppObjects::parse(&app.spec)?.workloads();
         pending.retain(|workload| !workload.id.is_job() && running.entry(&workload.id).is_none());
+    }
+
+    // With `rollback: always`, a failure also returns an image that the last rollback has left.
+    for kept in status.into_iter().flat_map(|status| &status.kept) {
+        if new_objects
+            .pod_owner(&kept.service)
+            .is_some_and(|owner| owner.rollback_policy() == RollbackPolicy::Always)
+        {
+            unconfirmed.push(kept.service.as_str());
+        }
     }
 
     let comparison = Comparison {
