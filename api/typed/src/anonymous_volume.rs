@@ -4,3 +4,5 @@
 pub const ANONYMOUS_LABEL: &str = "app.orlop.dev/anonymous";
 /// Name of that claim's volume in the pod. Each anonymous volume is a `subPath` of it.
 pub const ANONYMOUS_VOLUME: &str = "anonymous";
+/// Annotation of a workload whose anonymous volumes are meant to be emptied with its pods.
+pub const RENEWS_VOLUMES: &str = "app.orlop.dev/renews-volumes";

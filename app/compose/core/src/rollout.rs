@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::anonymous_volume::RENEWS_VOLUMES;
 use api_typed::app::{
     DEPENDS_ON, MAY_COMPLETE, PodOwner, ROLLBACK, RollbackPolicy, RolloutPolicy, START_PERIOD,
     StartCondition, format_dependencies,
@@ -25,8 +26,6 @@ use crate::workload::{Kind, Workload, Workloads};
 
 /// Annotation of a pod: a hash of the pod templates of its dependencies with `restart: true`.
 const RESTARTS_WITH: &str = "app.orlop.dev/restarts-with";
-/// Annotation of a workload whose anonymous volumes are meant to be emptied with its pods.
-pub(crate) const RENEWS_VOLUMES: &str = "app.orlop.dev/renews-volumes";
 /// Default of a Deployment's `progressDeadlineSeconds`, which must exceed `minReadySeconds`.
 const DEPLOYMENT_DEADLINE: i32 = 600;
 /// Seconds between the removal of a pod from its Services and the stop signal, in a rolling update.

@@ -1,5 +1,6 @@
 //! Data that an application has, and will not have after a deployment.
 
+use api_typed::anonymous_volume::RENEWS_VOLUMES;
 use api_typed::app::{
     AppSpec, Location, ObjectId, Workload, WorkloadKind, is_stopped, written_mounts,
 };
@@ -9,7 +10,6 @@ use serde_json::Value;
 
 use super::Comparison;
 use crate::lifecycle::scheduled_service;
-use crate::rollout::RENEWS_VOLUMES;
 
 /// Adds an entry for each volume that is left behind or starts empty in the place of another one.
 pub(super) fn add_losses(comparison: &Comparison, plan: &mut Plan) {

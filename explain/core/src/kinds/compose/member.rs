@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::anonymous_volume::RENEWS_VOLUMES;
 use api_typed::app::DEPENDS_ON;
 use api_typed::object::Object as _;
 use api_typed::pod::container_statuses;
@@ -131,6 +132,15 @@ impl<'a> Member<'a> {
                 Some((claim.claim_name.as_str(), mount.mount_path.as_str()))
             });
         claims.collect()
+    }
+
+    /// Returns whether the service is known to have `x-orlop.renewAnonVolumes`.
+    pub fn renews_volumes(&self) -> bool {
+        // Error ignored: a caller who cannot read the workload gets a notice that may be needless.
+        let Ok(Some(workload)) = self.cx.get_json(self.workload) else {
+            return false;
+        };
+        workload["metadata"]["annotations"][RENEWS_VOLUMES].is_string()
     }
 
     /// Returns the services in `depends_on`.

@@ -65,9 +65,9 @@ pub(super) fn mismatch(member: &Member<'_>, errors: &[&str]) -> Option<Finding> 
                 .find(|address| peer.has_name(&address.host));
             let is_server = address.is_some() || dependencies.contains(&peer.name);
             // The files of a database are not meant for its clients, whatever their paths are.
-            let is_database = address.is_some_and(|address| !address.usual_ports.is_empty());
+            let has_database_url = address.is_some_and(|address| !address.usual_ports.is_empty());
 
-            let volume = if is_database {
+            let volume = if has_database_url {
                 None
             } else {
                 unshared_volume(member, &other, &missing)

@@ -13,7 +13,7 @@ const MIN_DATA_BYTES: u64 = 1 << 20;
 pub(super) fn unkept_data(member: &Member<'_>) -> Vec<Finding> {
     let mut mounts = anonymous_data_mounts(member.pod);
     mounts.retain(|(container, _)| container.name == member.container.name);
-    if mounts.is_empty() {
+    if mounts.is_empty() || member.renews_volumes() {
         return Vec::new();
     }
     let Some(usage) = member.cx.optional_usage(member.pod) else {
