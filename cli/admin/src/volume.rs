@@ -15,7 +15,7 @@ use volume_files::command::{export, import};
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of};
 
-/// Import and export files, move local volumes between nodes, and recover replaced data
+/// Import, export and move volumes, and recover replaced data
 #[derive(Args, Debug)]
 pub struct VolumeArgs {
     #[command(subcommand)]
