@@ -24,6 +24,12 @@ LOST_BY_DOCKER = {
     "redis": ("down-up",),
 }
 
+# Owners and modes under Docker that are different under Orlop, with a row in the same table.
+OTHER_MODES = {
+    # The project lacks this directory.
+    "/mosquitto/data 1883:1883 755": "/mosquitto/data 1883:1883 777",
+}
+
 log = logging.getLogger(__name__)
 
 
@@ -48,6 +54,12 @@ def observe(kind: type[Stack], engine: docker.Engine, work: Path) -> dict[str, O
     cache.parent.mkdir(exist_ok=True)
     write_atomically(cache, json.dumps(observed, default=dataclasses.asdict, indent=2))
     return observed
+
+
+def expected_answers(under_docker: dict[str, Observation], step: str) -> dict[str, object]:
+    """Returns the answers under Orlop. The steps that only Orlop has must change no answer."""
+    answers = under_docker.get(step, under_docker["down-up"]).answers
+    return {**answers, "owners": [OTHER_MODES.get(line, line) for line in answers["owners"]]}
 
 
 def _check(kind: type[Stack], observed: dict[str, Observation]) -> None:

@@ -122,7 +122,7 @@ def test_orlop(
         with subtests.test(step):
             # These are also Docker's records, apart from `reference.LOST_BY_DOCKER`.
             assert observed.records == sorted(records)
-            assert observed.answers == under_docker.get(step, under_docker["down-up"]).answers
+            assert observed.answers == reference.expected_answers(under_docker, step)
         records[:] = [*observed.records, step]
 
         if is_sound:
