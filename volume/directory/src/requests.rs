@@ -45,7 +45,7 @@ pub fn respond(
 }
 
 fn current(store: &Store) -> io::Result<Current> {
-    // Of a partial version, the next switch applies the rest.
+    // If a version was applied only in part, the next switch applies the rest.
     let id = store.position()?.id;
     let record = if id == NO_VERSION {
         Record::default()

@@ -89,7 +89,7 @@ pub fn match_mounts(containers: &[Container], objects: &AppObjects<'_>) -> Match
         }
     }
 
-    // Of the containers that share a volume, read from the container that covers the least of it.
+    // If containers share a volume, read from the container that covers the least of it.
     candidates.sort_by_cached_key(|transfer| {
         let Volume {
             claim, directory, ..
