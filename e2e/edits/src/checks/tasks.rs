@@ -38,10 +38,12 @@ pub fn task_runs_in_each_deployment(episode: &Episode) -> Result<()> {
     );
 
     runs.retain(|run| job_created(episode, run) > release.moment);
-    let changes_something =
-        release.plan.steps.iter().any(|step| {
-            step.object.kind != "Job" && matches!(step.action, Create | Update | Delete)
-        });
+    // Starting a service that has exited changes no field, and so is no change of the project.
+    let changes_something = release.plan.steps.iter().any(|step| match step.action {
+        Create | Delete => step.object.kind != "Job",
+        Update => !step.fields.is_empty(),
+        _ => false,
+    });
     ensure!(
         !runs.is_empty() || !changes_something,
         "a deployment changes something without running the task"
