@@ -159,6 +159,9 @@ impl<'a> Rollout<'a> {
         // A workload that waits for its dependencies can still be exited from an earlier revision.
         status.has_exited_pods =
             readiness.has_exited_pods || exits::is_stopped_by_exit(view, workload);
+        if readiness.state == WorkloadState::Waiting && !is_job {
+            status.has_exited_pods |= Readiness::of(view, workload, plan).has_exited_pods;
+        }
         // A worker Job may fail only because its database is stopped.
         status.was_unhealthy |= workload.may_run_forever() && view.spec.stopped_server().is_some();
         update_status(view, workload, &mut status, &mut readiness);
