@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail, ensure};
 use api_typed::app::{AppSpec, Provenance};
 use command_plan::{Action, Cluster, Object, Step};
-use compose_core::{HashedSecret, Image, Options, PullPolicy, Selected};
+use compose_core::{HashedSecret, Image, MountSource, Options, PullPolicy, Selected};
 use futures::future::try_join_all;
 use image_commands::build::Outline;
 use kubectl::client_config::CliSession;
@@ -15,11 +15,18 @@ use oci::{Digest, ImageName};
 
 use crate::builds::{Build, Builds};
 use crate::cluster::{self, State, Target};
-use crate::directories::skipped::Uploaded;
 use crate::flags::{Pull, RolloutArgs};
 use crate::pins::{self, Pins};
 use crate::record::Record;
 use crate::watch::{EDITOR_FILES, Watcher};
+
+/// Version of a project directory that a deployment has uploaded.
+pub struct Uploaded {
+    /// The project directory.
+    pub mount: MountSource,
+    /// ID of the version.
+    pub id: String,
+}
 
 /// One deployment of an application.
 pub struct Deployment<'a> {

@@ -14,8 +14,8 @@ use kubectl::report;
 use kubectl::signals::Signals;
 
 use crate::cluster::Target;
-use crate::directories::skipped::{self, Uploaded};
-use crate::draft::{Deployment, Draft, Review};
+use crate::directories::skipped;
+use crate::draft::{Deployment, Draft, Review, Uploaded};
 use crate::flags::RolloutArgs;
 use crate::origin::Origin;
 use crate::output::{print_result, progress};

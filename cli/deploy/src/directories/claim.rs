@@ -23,9 +23,8 @@ use tokio::task::spawn_blocking;
 use volume_files::claims;
 
 use super::messages;
-use super::skipped::Uploaded;
 use super::volume::{self, Volume};
-use crate::draft::Deployment;
+use crate::draft::{Deployment, Uploaded};
 use crate::local_files::LocalFiles;
 use crate::output::progress;
 

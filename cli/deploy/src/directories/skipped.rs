@@ -4,21 +4,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
-use compose_core::MountSource;
 use directory_core::{MAX_REPORTED, skipped_prefix};
 use k8s_openapi::api::core::v1::Event;
 use kubectl::report;
 
 use super::messages;
 use crate::cluster::{self, Target};
-
-/// Version that a deployment has uploaded.
-pub struct Uploaded {
-    /// Its directory.
-    pub mount: MountSource,
-    /// Its ID.
-    pub id: String,
-}
+use crate::draft::Uploaded;
 
 /// Checks, after a rollout, that the services got all uploaded files.
 ///
