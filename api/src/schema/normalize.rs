@@ -77,8 +77,12 @@ impl DecodeReport {
         }
     }
 
+    fn has_room_for_errors(&self) -> bool {
+        self.errors.len() < path_list::MAX_PATHS
+    }
+
     fn add_error(&mut self, error: TypeError) {
-        if self.errors.len() < path_list::MAX_PATHS {
+        if self.has_room_for_errors() {
             self.errors.push(error);
         }
     }
@@ -241,8 +245,10 @@ impl Schemas {
             }
             (FieldType::Bytes, Value::String(text)) => bytes(text, report),
             (kind, found) => {
-                let found = &*found;
-                report.mismatch(found, expected_type(self, kind, field));
+                // Describing an error costs more than parsing the value, which can have one byte.
+                if report.has_room_for_errors() {
+                    report.mismatch(found, expected_type(self, kind, field));
+                }
             }
         }
     }
@@ -282,7 +288,7 @@ fn integer(
             .as_i64()
             .is_some_and(|number| i32::try_from(number).is_ok()),
     };
-    if !is_in_range {
+    if !is_in_range && report.has_room_for_errors() {
         let expected = match kind {
             FieldType::IntOrString => "int32".to_owned(),
             kind => element_type(kind, field),
