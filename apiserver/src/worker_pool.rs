@@ -51,6 +51,8 @@ struct JobQueue {
     /// long jobs could occupy all threads, and each of the many short jobs that compress another
     /// user's response would wait for a long job.
     running: Vec<UserKey>,
+    /// Whether the thread that is reserved for priority jobs runs a job, or could not be started.
+    is_reserved_thread_busy: bool,
     closed: bool,
 }
 
@@ -137,6 +139,9 @@ impl SharedQueue {
                 .spawn(thread_main)
             {
                 tracing::error!(%error, "cannot start a thread for expensive requests");
+                if priority_only {
+                    self.queue.lock().is_reserved_thread_busy = true;
+                }
             }
         }
     }
@@ -149,6 +154,11 @@ impl SharedQueue {
                 self.changed.wait(&mut queue);
                 continue;
             };
+
+            // The shared threads may have left further priority jobs to this thread.
+            if priority_only && !queue.priority.is_empty() {
+                self.changed.notify_all();
+            }
 
             // Run the job without the lock.
             drop(queue);
@@ -186,11 +196,17 @@ impl JobQueue {
     /// Returns the next job and its user, which is `None` for a priority job. After a user's job,
     /// the caller must call [`Self::mark_finished`].
     fn pop(&mut self, priority_only: bool) -> Option<(Arc<Job>, Option<UserKey>)> {
-        if let Some(job) = self.priority.pop_front() {
-            return Some((job, None));
-        }
         if priority_only {
-            return None;
+            let job = self.priority.pop_front();
+            self.is_reserved_thread_busy = job.is_some();
+            return Some((job?, None));
+        }
+
+        // On a busy host, a shared thread gets a tenth of the processor time of the reserved thread.
+        if self.is_reserved_thread_busy
+            && let Some(job) = self.priority.pop_front()
+        {
+            return Some((job, None));
         }
 
         let next = self
@@ -275,6 +291,21 @@ mod tests {
         }
         assert_eq!(*order.lock(), ["admin", "a1", "b1", "a2", "b2", "a3"]);
         assert!(queue.users.is_empty() && queue.turns.is_empty());
+    }
+
+    #[test]
+    fn priority_job_gets_a_shared_thread_only_if_the_reserved_thread_is_busy() {
+        let order = Arc::default();
+        let mut queue = JobQueue::default();
+        for _ in 0..2 {
+            queue.push(WorkerQueue::Priority, job(&order, "first"));
+            queue.push(WorkerQueue::Priority, job(&order, "second"));
+
+            assert!(queue.pop(false).is_none());
+            assert!(queue.pop(true).is_some());
+            assert!(queue.pop(false).is_some());
+            assert!(queue.pop(true).is_none());
+        }
     }
 
     #[test]
