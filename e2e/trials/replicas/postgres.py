@@ -121,7 +121,8 @@ class Postgres:
 
     def client(self, entry: Host, name: str) -> Program:
         """Returns a client program of PostgreSQL that connects to this database."""
-        return run.bind(name, "-h", entry.address, "-p", self.port, "-U", "postgres")
+        database = {"PGUSER": "postgres", "PGDATABASE": "postgres"}
+        return run.bind(name, "-h", entry.address, "-p", self.port, env=database)
 
     def start_load(self, entry: Host) -> Process:
         """Starts pgbench with 30 transactions a second. It ends when it loses its connection."""
