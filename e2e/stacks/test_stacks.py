@@ -128,7 +128,7 @@ def test_orlop(
         if is_sound:
             with subtests.test(f"health after {step}"):
                 assert problems(project.cluster) == []
-                assert alerts.firing() == []
+                assert not alerts.firing(), "\n".join(alerts.firing())
         alerts.requests.clear()
 
     for step, perform in steps.COMMON.items():
