@@ -154,9 +154,9 @@ fn refresh_volumes(manager: &PodManager, round: u32) {
 }
 
 /// Returns the names of the images to keep although no container uses them: the `image` volumes of
-/// all pods, and, unless the node is under pressure, the images of the pods whose volumes are
-/// replicated to it.
-fn volume_images(manager: &PodManager) -> BTreeSet<String> {
+/// all pods, the images of containers that have yet to be created, and, unless the node is under
+/// pressure, the images of the pods whose volumes are replicated to it.
+fn needed_images(manager: &PodManager) -> BTreeSet<String> {
     let handles: Vec<_> = manager.workers().values().cloned().collect();
     let mut names = BTreeSet::new();
     if manager.node.pressure.borrow().is_empty() {
@@ -169,6 +169,10 @@ fn volume_images(manager: &PodManager) -> BTreeSet<String> {
         let machine = handle.state_machine();
         let volumes = pod::spec(machine.pod()).volumes.iter().flatten();
         names.extend(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()));
+        if !pod::is_terminal(machine.pod()) {
+            let containers = pod::all_containers(machine.pod());
+            names.extend(containers.filter_map(|container| container.image.clone()));
+        }
     }
     names
 }
@@ -194,12 +198,12 @@ pub(crate) async fn collect_images(manager: &PodManager) {
         .into_iter()
         .flat_map(|container| [container.image_id, container.image])
         .collect();
-    for name in volume_images(manager) {
+    for name in needed_images(manager) {
         match runtime.image_status(&name).await {
             Ok(image) => used.extend(image.map(|image| image.id)),
             Err(cri::RuntimeError::InvalidImageName { .. }) => {}
             Err(error) => {
-                tracing::warn!(image = name, %error, "cannot look up the image of a volume");
+                tracing::warn!(image = name, %error, "cannot look up an image; removing no images");
                 return;
             }
         }

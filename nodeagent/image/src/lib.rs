@@ -447,12 +447,30 @@ impl ImageStore {
 
     /// Removes an image from this node, and content that no node uses any more. Blocks.
     pub fn remove(&self, reference_text: &str) -> Result<(), ImageError> {
+        self.remove_record(reference_text)?;
+        self.collect_garbage()
+    }
+
+    /// Removes an image from this node, and leaves its content to [`Self::collect_garbage`].
+    /// Blocks.
+    ///
+    /// # Errors
+    /// If the node has no such image, or its record cannot be deleted.
+    pub fn remove_record(&self, reference_text: &str) -> Result<(), ImageError> {
         let record = self
             .find(reference_text)?
             .ok_or_else(|| ImageError::NotFound(reference_text.to_owned()))?;
         self.content
             .remove_record(&self.config.namespace, &record.id)?;
         self.lock().records.remove(&record.id);
+        Ok(())
+    }
+
+    /// Removes the content that no node uses any more. Blocks.
+    ///
+    /// # Errors
+    /// If the records cannot be read, or a layer cannot be removed.
+    pub fn collect_garbage(&self) -> Result<(), ImageError> {
         self.content.collect_garbage()
     }
 
@@ -468,7 +486,7 @@ impl ImageStore {
             unpinned: true,
             ..ImageRecord::clone(&record)
         });
-        self.content.write_record(&self.config.namespace, &record)?;
+        self.replace_record(&record)?;
         self.lock().records.insert(record.id.clone(), record);
         Ok(())
     }
@@ -493,9 +511,17 @@ impl ImageStore {
             updated
         };
 
-        if let Err(error) = self.content.write_record(&self.config.namespace, &updated) {
+        if let Err(error) = self.replace_record(&updated) {
             tracing::debug!(%error, "cannot save the last-used time of an image");
         }
+    }
+
+    /// Writes the record of a stored image again.
+    fn replace_record(&self, record: &ImageRecord) -> Result<(), ImageError> {
+        // The listing of a directory can miss a file that is replaced meanwhile. Garbage collection
+        // would then remove the layers of this image.
+        let _lease = self.content.lease()?;
+        self.content.write_record(&self.config.namespace, record)
     }
 
     /// Adds an image record. Removes its tags from other images.

@@ -47,7 +47,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{RwLock, broadcast, watch};
 
 use crate::cgroup::{CgroupManager, NodeResources};
 pub use cleanup::{PurgeError, has_state, purge};
@@ -77,6 +77,9 @@ struct RuntimeStateFile {
 }
 
 const STATE_FILE: &str = "runtime.json";
+/// Maximum time for which the removal of an image waits for containers that are being created.
+/// Further containers wait behind the removal, so it gives up, and keeps the image.
+const IMAGE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Error of opening the runtime.
 #[derive(Debug, thiserror::Error)]
@@ -124,6 +127,9 @@ pub struct EmbeddedRuntime {
     network: PodNetwork,
     network_hook: OnceLock<Box<dyn NetworkHook>>,
     state: Mutex<RuntimeState>,
+    /// Shared from the lookup of an image until its container is in `state`. The removal of an
+    /// image takes the lock exclusively, so that it sees every container that needs the image.
+    image_use: Arc<RwLock<()>>,
     events: broadcast::Sender<RuntimeEvent>,
     /// Whether containers that cannot react to their stop signal are killed without waiting for the
     /// grace period.
@@ -229,6 +235,7 @@ impl EmbeddedRuntime {
             network_hook: OnceLock::new(),
             config,
             state: Mutex::default(),
+            image_use: Arc::default(),
             events: broadcast::channel(1024).0,
             kills_unresponsive: AtomicBool::new(false),
             changes: watch::channel(0).0,
@@ -668,6 +675,12 @@ impl ContainerRuntime for EmbeddedRuntime {
                 .map_err(|error| error.into_runtime(id))?;
             let Some(record) = lookup else { return Ok(()) };
 
+            let exclusive = Arc::clone(&self.image_use).write_owned();
+            let Ok(exclusive) = tokio::time::timeout(IMAGE_REMOVAL_TIMEOUT, exclusive).await else {
+                return Err(RuntimeError::Internal(format!(
+                    "image {id} may be in use by a container that is being created"
+                )));
+            };
             if let Some(container) = self.container_with_image(&record.id) {
                 return Err(RuntimeError::Internal(format!(
                     "image {id} is in use by container {container}"
@@ -676,9 +689,14 @@ impl ContainerRuntime for EmbeddedRuntime {
 
             let images = Arc::clone(&self.config.images);
             let id = id.to_owned();
-            blocking(move || match images.remove(&id) {
-                Err(ImageError::NotFound(_)) | Ok(()) => Ok(()),
-                Err(error) => Err(error.into_runtime(&id)),
+            blocking(move || {
+                let removed = images.remove_record(&record.id);
+                // The deletion of the files can take minutes.
+                drop(exclusive);
+                match removed.and_then(|()| images.collect_garbage()) {
+                    Err(ImageError::NotFound(_)) | Ok(()) => Ok(()),
+                    Err(error) => Err(error.into_runtime(&id)),
+                }
             })
             .await
         }

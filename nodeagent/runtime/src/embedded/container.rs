@@ -124,6 +124,7 @@ impl EmbeddedRuntime {
         sandbox: &str,
         config: ContainerConfig,
     ) -> Result<ContainerId, RuntimeError> {
+        let _image_use = self.image_use.read().await;
         let sandbox = self.ready_sandbox(sandbox)?;
         let root = if config.image_id == PAUSE_IMAGE {
             RootFs::of_pause()

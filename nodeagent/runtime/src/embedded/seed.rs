@@ -15,10 +15,14 @@ impl EmbeddedRuntime {
         }
 
         let this = self.shared()?;
+        // Without the lock, `mark_used` could write the record of a removed image again.
+        let image_use = self.image_use.clone().read_owned().await;
         let record = self.find_image(&seed.image)?;
         blocking(move || {
             let images = &this.config.images;
             images.mark_used(&record.id, Timestamp::now());
+            drop(image_use);
+
             let mount_point = this.config.state_dir.join("seed");
             std::fs::create_dir_all(&mount_point)
                 .map_err(internal("cannot create a mount point"))?;

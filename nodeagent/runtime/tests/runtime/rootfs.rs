@@ -20,6 +20,9 @@ pub fn all() -> Vec<(&'static str, Test)> {
         ("rootfs_has_layers_and_volumes_of_images", |w| {
             images(w).boxed_local()
         }),
+        ("rootfs_outlasts_a_concurrent_image_removal", |w| {
+            concurrent_removal(w).boxed_local()
+        }),
         ("rootfs_errors_name_path_and_cause", |w| {
             errors(w).boxed_local()
         }),
@@ -135,6 +138,26 @@ async fn images(fixture: &mut RuntimeFixture) -> Outcome {
         node.remove_image(&fixture.image).await.is_err(),
         true,
     )
+}
+
+async fn concurrent_removal(fixture: &mut RuntimeFixture) -> Outcome {
+    let node = &fixture.nodes[0];
+    let image = add_image(fixture).map_err(|error| error.to_string())?;
+    let config = ContainerConfig {
+        image_id: image.clone(),
+        ..fixture.container(&["sleep"])
+    };
+    let (sandbox, _) = start(node, fixture.pod(), fixture.container(&["sleep"])).await?;
+
+    // The removal begins when the creation has found the image, and writes its files.
+    let creation = node.create_container(&sandbox.id, config);
+    let (created, removed) = futures::future::join(creation, node.remove_image(&image)).await;
+
+    let id = created.map_err(|error| error.to_string())?;
+    node.start_container(&id)
+        .await
+        .map_err(|error| error.to_string())?;
+    check_equal("the image is kept", removed.is_err(), true)
 }
 
 async fn errors(fixture: &mut RuntimeFixture) -> Outcome {
