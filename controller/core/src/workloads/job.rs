@@ -31,6 +31,7 @@ use k8s_openapi::api::core::v1::Pod;
 use self::backoff::Backoff;
 use self::pods::PodChanges;
 use self::progress::Progress;
+pub(crate) use self::progress::has_succeeded;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState, rule};
 use crate::framework::plan::{

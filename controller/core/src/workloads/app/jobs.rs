@@ -31,7 +31,7 @@ use crate::framework::plan::{Plan, PlannedWrite, create, patch_with_uid};
 use crate::framework::pod::count;
 use crate::framework::time::add_seconds;
 use crate::framework::write::{ObjectRef, PatchType, Precondition, Propagation};
-use crate::workloads::job::finished_condition;
+use crate::workloads::job::{finished_condition, has_succeeded};
 
 /// Seconds after its creation in which a pending pod may have started without reporting that.
 pub(super) const START_SECONDS: i64 = 60;
@@ -151,7 +151,7 @@ fn is_protected(view: &View, run: &JobRuns, job: &Job) -> bool {
     // A Job reports its success a moment after its last pod.
     let pods = || view.cache.owned_by::<Pod>(job.uid());
     let completions = job.spec.as_ref().and_then(|spec| spec.completions);
-    let succeeded = pods().filter(|pod| phase(pod) == "Succeeded");
+    let succeeded = pods().filter(|pod| has_succeeded(pod));
     let is_completing = count(succeeded) >= completions.unwrap_or(1);
     is_completing || pods().any(|pod| is_running(pod) || is_about_to_run(view, pod))
 }

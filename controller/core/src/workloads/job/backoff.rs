@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
-use api_typed::pod::{container_statuses, phase};
+use api_typed::pod::container_statuses;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::progress::Progress;
+use super::progress::{Progress, has_succeeded};
 use crate::framework::pod::count;
 use crate::framework::time::add_seconds;
 
@@ -58,7 +58,7 @@ impl Backoff {
             .iter()
             .filter(|pod| progress.needs_counting(pod) || !pod.is_terminating())
         {
-            if phase(pod) == "Succeeded" {
+            if has_succeeded(pod) {
                 self.last_success = self.last_success.max(Some(finish_time(pod)));
             } else if progress.has_failed(pod) {
                 let name = pod.name();

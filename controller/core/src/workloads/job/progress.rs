@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::component::disruption::DISRUPTION_TARGET;
+use api_typed::app::APP_LABEL;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, is_active, is_terminal, phase};
@@ -99,7 +101,7 @@ impl<'a> Progress<'a> {
                 .map(AsRef::as_ref)
                 .filter(|pod| progress.needs_counting(pod))
         };
-        let succeeded: Vec<&Pod> = to_count().filter(|pod| phase(pod) == "Succeeded").collect();
+        let succeeded: Vec<&Pod> = to_count().filter(|pod| has_succeeded(pod)).collect();
         let failed: Vec<&Pod> = to_count().filter(|pod| progress.has_failed(pod)).collect();
         let failures = count(
             failed
@@ -186,8 +188,10 @@ impl<'a> Progress<'a> {
 
     /// Returns whether a pod counts as failed.
     pub fn has_failed(&self, pod: &Pod) -> bool {
-        phase(pod) == "Failed"
-            || (pod.is_terminating() && !is_terminal(pod) && !self.waits_for_termination())
+        if is_terminal(pod) {
+            return !has_succeeded(pod);
+        }
+        pod.is_terminating() && !self.waits_for_termination()
     }
 
     /// Returns the action of the first rule of the pod failure policy that matches a failed pod.
@@ -213,6 +217,16 @@ impl<'a> Progress<'a> {
         }
         FailureAction::Count
     }
+}
+
+/// Returns whether a pod counts as succeeded.
+///
+/// Many programs exit with 0 after the stop signal, so an evicted task of an App may have left its
+/// work half done. For other pods only the phase counts, as in Kubernetes.
+pub fn has_succeeded(pod: &Pod) -> bool {
+    let is_evicted_task =
+        pod.label(APP_LABEL).is_some() && pod.true_condition(DISRUPTION_TARGET).is_some();
+    phase(pod) == "Succeeded" && !is_evicted_task
 }
 
 /// Returns a description of what matches the rule.

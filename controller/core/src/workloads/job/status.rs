@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
-use api_typed::pod::{is_ready, is_terminal, phase};
+use api_typed::pod::{is_ready, is_terminal};
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::outcome::{FAILURE_TARGET, Outcome, SUCCESS_CRITERIA_MET};
-use super::progress::{FailureAction, Progress};
+use super::progress::{FailureAction, Progress, has_succeeded};
 use super::{MAX_PODS_PER_PLAN, is_tracked};
 use crate::framework::merge_patch::{diff_field, non_zero};
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, status_patch};
@@ -102,12 +102,17 @@ impl<'a> StatusUpdate<'a> {
         tracked.sort_by_key(|pod| progress.needs_counting(pod));
         tracked.truncate(MAX_PODS_PER_PLAN);
         for pod in tracked.iter().filter(|pod| progress.needs_counting(pod)) {
-            let uids = match phase(pod) {
-                "Succeeded" if progress.is_indexed() => continue,
-                "Succeeded" => &mut uncounted.succeeded,
-                _ if progress.failure_action(pod) == FailureAction::Ignore => continue,
-                _ if is_failing || progress.has_failed(pod) => &mut uncounted.failed,
-                _ => continue,
+            let uids = if has_succeeded(pod) {
+                if progress.is_indexed() {
+                    continue;
+                }
+                &mut uncounted.succeeded
+            } else if (is_failing || progress.has_failed(pod))
+                && progress.failure_action(pod) != FailureAction::Ignore
+            {
+                &mut uncounted.failed
+            } else {
+                continue;
             };
             uids.get_or_insert_default().push(pod.uid().to_owned());
         }

@@ -166,6 +166,24 @@ fn steps_of_the_clock_do_not_count_for_the_deadline() {
 }
 
 #[test]
+fn evicted_pod_that_exits_with_0_is_repeated_only_in_an_app() {
+    let rules = json!([{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]}]);
+    for (label, replacements) in [(api_typed::app::APP_LABEL, 1), ("other", 0)] {
+        let mut cluster = start(json!({"backoffLimit": 0, "podFailurePolicy": {"rules": rules}}));
+        let pod = active(&cluster).remove(0);
+        let evicted = json!({
+            "metadata": {"labels": {label: "shop"}},
+            "status": {"conditions": [{"type": "DisruptionTarget", "status": "True"}]},
+        });
+        cluster.patch("pods", &pod, evicted);
+
+        exit(&mut cluster, 0);
+        wait(&mut cluster, 20);
+        assert_eq!(active(&cluster).len(), replacements, "{label}");
+    }
+}
+
+#[test]
 fn first_matching_rule_of_the_failure_policy_applies() {
     let rules = json!([{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]},
         {"action": "FailJob", "onExitCodes": {"operator": "NotIn", "values": [1]}}]);
