@@ -85,13 +85,18 @@ impl<'a> Episode<'a> {
             .rfind(|container| container.started < moment && wanted(&container.program))
     }
 
-    /// Returns the last container of a service.
-    pub fn last_container(&self, service: &Service) -> Option<&'a Container> {
-        let name = service.name();
-        self.containers
-            .iter()
-            .copied()
-            .rfind(|container| container.program.service == name)
+    /// Returns the last container whose program is `wanted`. That is the last to start, unless an
+    /// earlier container outlived a failed rolling update, and then exited by itself.
+    pub fn last_container(&self, wanted: impl Fn(&Program) -> bool) -> Option<&'a Container> {
+        let mut containers = self.containers.clone();
+        containers.retain(|container| wanted(&container.program));
+
+        let last_to_end = containers.iter().max_by_key(|container| container.ended)?;
+        let have_all_ended = containers.iter().all(|container| container.ended.is_some());
+        if have_all_ended && last_to_end.has_exited_by_itself() {
+            return Some(last_to_end);
+        }
+        containers.pop()
     }
 
     /// Returns the program of a pod with a role.
@@ -130,10 +135,7 @@ impl<'a> Episode<'a> {
 
     /// Returns whether a service that requests need is exited, as rule 1 allows.
     pub fn has_exited_server(&self) -> bool {
-        let last = self
-            .containers
-            .iter()
-            .rfind(|container| container.program.role() == Role::Web);
+        let last = self.last_container(|program| program.role() == Role::Web);
         self.pod(Role::Web).is_none()
             && last.is_some_and(|container| container.has_exited_by_itself())
     }

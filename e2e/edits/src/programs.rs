@@ -18,7 +18,7 @@ const CONVERSION_SECONDS: u64 = 400;
 const STOP_SECONDS: u64 = 2;
 /// Seconds for which a migration works.
 const MIGRATION_SECONDS: u64 = 10;
-/// Exit code of a migration after the stop signal. All other programs then exit with 0.
+/// Exit code of the even versions of a migration after the stop signal. Other programs exit with 0.
 const TERMINATED: i32 = 143;
 
 /// Point in the order of events, with the state of the App at that point.
@@ -64,9 +64,13 @@ pub struct Container {
     /// Present state, or the state in which the container ended.
     pub state: State,
     pub started: Moment,
+    /// When its long conversion ended.
+    pub converted: Option<Moment>,
     /// When its pod was deleted.
     pub stopped: Option<Moment>,
     pub was_evicted: bool,
+    /// Whether the stop signal ended the program.
+    pub was_interrupted: bool,
     pub ended: Option<Moment>,
     pub exit_code: Option<i32>,
     /// Time of the next change of `state`.
@@ -249,8 +253,10 @@ impl Programs {
             program: Rc::clone(program),
             state,
             started,
+            converted: None,
             stopped: None,
             was_evicted: false,
+            was_interrupted: false,
             ended: None,
             exit_code: None,
             due: seconds.map(|seconds| started.second + seconds),
@@ -346,11 +352,10 @@ impl Programs {
                 container.exit_code = self.proceed(&mut container);
             }
             if container.exit_code.is_none() && is_due(container.stops_at) {
-                container.exit_code = Some(if role == Role::Migration {
-                    TERMINATED
-                } else {
-                    0
-                });
+                let is_killed =
+                    role == Role::Migration && container.program.image.version.is_multiple_of(2);
+                container.was_interrupted = true;
+                container.exit_code = Some(if is_killed { TERMINATED } else { 0 });
             }
 
             if let Some(code) = container.exit_code {
@@ -398,6 +403,7 @@ impl Programs {
         container.due = None;
         if container.state == State::Converting {
             self.converted.push(program.image);
+            container.converted = Some(self.tick());
             container.state = State::Starting;
         }
 

@@ -5,7 +5,7 @@ use api_typed::app::Phase;
 
 use crate::episode::{Episode, Record, has_settings};
 use crate::image::Image;
-use crate::programs::{Program, State};
+use crate::programs::{Moment, Program, State};
 use crate::project::Rollback;
 use crate::script::Action;
 
@@ -46,9 +46,11 @@ pub fn failed_release_is_rolled_back(episode: &Episode) -> Result<()> {
 
     let mut staying = episode.pods.clone();
     staying.retain(|program| has_staying_image(episode, fallback, program));
-    let is_broken = staying
-        .iter()
-        .any(|program| is_defective(program) || !episode.cluster.programs.answers(&program.pod));
+    let is_broken = staying.iter().any(|program| {
+        is_defective(program)
+            || !episode.cluster.programs.answers(&program.pod)
+            || failed_requests_while_converting(episode, program)
+    });
     ensure!(
         is_broken || episode.has_incident_in_request_path(),
         "a release is not rolled back, although no broken service keeps its image"
@@ -132,7 +134,8 @@ pub fn started_image_stays(episode: &Episode) -> Result<()> {
                     .all(|policy| has_same_data(*policy, program, &other.program))
             });
             ensure!(
-                last.is_none_or(|last| last.program.image == program.image),
+                last.is_none_or(|last| last.program.image == program.image
+                    || is_requested_since(episode, program, last.program.created)),
                 "a rollback removes the image of {}, which must stay",
                 program.role()
             );
@@ -210,6 +213,34 @@ pub fn deadline_stops_no_conversion(episode: &Episode) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns whether the release failed for its requests while a program converted its data. Without
+/// a probe, that program counted as ready (rule 5), so it was broken then, even if it answers now.
+fn failed_requests_while_converting(episode: &Episode, program: &Program) -> bool {
+    let revision = episode.revision;
+    let (Some("GatewayErrors"), Some(&failed)) = (
+        revision.reason.as_deref(),
+        episode.cluster.failures.get(&revision.number),
+    ) else {
+        return false;
+    };
+
+    program.role().serves_requests()
+        && episode.containers.iter().any(|container| {
+            container.program.image == program.image
+                && container.runs_at(failed)
+                && container.converted > Some(failed)
+        })
+}
+
+/// Returns whether the developer has asked for the image of a program after `moment`.
+fn is_requested_since(episode: &Episode, program: &Program, moment: Moment) -> bool {
+    episode.records.iter().any(|step| {
+        step.moment > moment
+            && matches!(step.action, Action::Deploy(_) | Action::Undo)
+            && image_in(step, program) == Some(program.image)
+    })
 }
 
 /// Returns the image that a release declares for the role of a program.

@@ -24,7 +24,7 @@ pub fn service_runs(episode: &Episode) -> Result<()> {
             continue;
         }
 
-        let Some(last) = episode.last_container(service) else {
+        let Some(last) = episode.last_container(|program| program.service == service.name()) else {
             bail!("{role} never started");
         };
         // The exit of a failed release says nothing about the program that the rollback returns to.

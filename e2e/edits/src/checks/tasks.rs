@@ -28,6 +28,7 @@ pub fn task_runs_in_each_deployment(episode: &Episode) -> Result<()> {
             && *directory == database.directory
             && container.program.image == task.image
             && container.exit_code == Some(0)
+            && !container.was_interrupted
         {
             runs.push(container);
         }
