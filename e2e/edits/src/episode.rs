@@ -85,8 +85,8 @@ impl<'a> Episode<'a> {
             .rfind(|container| container.started < moment && wanted(&container.program))
     }
 
-    /// Returns the last container whose program is `wanted`. That is the last to start, unless an
-    /// earlier container outlived a failed rolling update, and then exited by itself.
+    /// Returns the last container whose program is `wanted`. It belongs to the newest pod, unless
+    /// an earlier container outlived a failed rolling update, and then exited by itself.
     pub fn last_container(&self, wanted: impl Fn(&Program) -> bool) -> Option<&'a Container> {
         let mut containers = self.containers.clone();
         containers.retain(|container| wanted(&container.program));
@@ -96,6 +96,9 @@ impl<'a> Episode<'a> {
         if have_all_ended && last_to_end.has_exited_by_itself() {
             return Some(last_to_end);
         }
+
+        // An earlier pod in a crash loop can restart after its successor has started.
+        containers.sort_by_key(|container| container.program.created);
         containers.pop()
     }
 
