@@ -102,6 +102,40 @@ impl<'a> Episode<'a> {
         containers.pop()
     }
 
+    /// Returns the container with whose exit a service of the running project has ended (rule 1).
+    /// A successor that a rollback has removed does not cancel that exit.
+    pub fn exit_of(&self, project: &Project, service: &Service) -> Option<&'a Container> {
+        let name = service.name();
+        let mut last = self.last_container(|program| program.service == name)?;
+
+        let keeps_image = self.status.kept.iter().any(|kept| kept.service == name);
+        if !last.has_exited_by_itself() && !keeps_image {
+            last = self.last_container(|program| {
+                let is_declared =
+                    program.image == service.image && has_settings(program, project, service);
+                let is_undone = self.phase_of(program.created.revision) == Some(Phase::RolledBack);
+                program.service == name && (is_declared || !is_undone)
+            })?;
+        }
+        last.has_exited_by_itself().then_some(last)
+    }
+
+    /// Returns whether a service of the running project has no pod because it has exited.
+    pub fn stays_exited(&self, role: Role) -> bool {
+        let Some(project) = self.running_project() else {
+            return false;
+        };
+        let Some(service) = project.service(role) else {
+            return false;
+        };
+        self.pod(role).is_none() && self.exit_of(project, service).is_some()
+    }
+
+    /// Returns the phase of a revision that the App still lists.
+    pub fn phase_of(&self, revision: i64) -> Option<Phase> {
+        Some(self.status.revision(revision)?.phase)
+    }
+
     /// Returns the program of a pod with a role.
     pub fn pod(&self, role: Role) -> Option<&'a Program> {
         self.pods

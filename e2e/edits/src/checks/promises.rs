@@ -115,7 +115,7 @@ pub fn outage_ends(episode: &Episode) -> Result<()> {
     let has_defect = episode.pods.iter().any(|program| {
         program.role().serves_requests() && episode.cluster.programs.is_defective(program)
     });
-    if episode.running_project().is_some() && !has_defect && !episode.has_exited_server() {
+    if episode.running_project().is_some() && !has_defect && !episode.stays_exited(Role::Web) {
         ensure!(
             episode.client.failure.is_none(),
             "requests still fail after the rollout"
@@ -175,7 +175,9 @@ pub fn sound_release_succeeds(episode: &Episode) -> Result<()> {
                 || program.image.behavior == Behavior::Converts)
     });
     let waits_for_earlier_task = episode.says("--stop-jobs") && !release.stops_jobs;
+    let leaves_web_exited = episode.stays_exited(Role::Web) && !release.action.starts(Role::Web);
     if cannot_be_ready
+        || leaves_web_exited
         || waits_for_earlier_task
         || episode.has_incident_in_request_path()
         || episode.has_exited_server()

@@ -24,17 +24,17 @@ pub fn service_runs(episode: &Episode) -> Result<()> {
             continue;
         }
 
-        let Some(last) = episode.last_container(|program| program.service == service.name()) else {
-            bail!("{role} never started");
-        };
+        let last = episode.last_container(|program| program.service == service.name());
+        ensure!(last.is_some(), "{role} never started");
+
         // The exit of a failed release says nothing about the program that the rollback returns to.
         let exited_as_declared = episode.containers.iter().any(|container| {
             container.has_exited_by_itself() && has_settings(&container.program, project, service)
         });
-        ensure!(
-            last.has_exited_by_itself() && exited_as_declared,
-            "{role} was stopped or failed, and does not return"
-        );
+        let exit = match episode.exit_of(project, service) {
+            Some(exit) if exited_as_declared => exit,
+            _ => bail!("{role} was stopped or failed, and does not return"),
+        };
         ensure!(
             !service.always_restarts(),
             "{role} has `restart`, but stays exited"
@@ -43,7 +43,7 @@ pub fn service_runs(episode: &Episode) -> Result<()> {
         let is_requested = episode.steps().any(|step| {
             step.action.starts(role)
                 && step.moment >= episode.release.moment
-                && Some(step.moment) > last.ended
+                && Some(step.moment) > exit.ended
         });
         ensure!(
             !(is_requested && episode.has_succeeded()),

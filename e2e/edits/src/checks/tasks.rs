@@ -1,6 +1,7 @@
 //! Rule 2: when a task runs, and what waits for it.
 
 use anyhow::{Result, ensure};
+use api_typed::app::Phase;
 use command_plan::Action::{Create, Delete, Update};
 
 use crate::episode::Episode;
@@ -38,7 +39,8 @@ pub fn task_runs_in_each_deployment(episode: &Episode) -> Result<()> {
         "the task has not run on the volume in use"
     );
 
-    runs.retain(|run| job_created(episode, run) > release.moment);
+    let requested = first_request(episode);
+    runs.retain(|run| job_created(episode, run) > requested);
     // Starting a service that has exited changes no field, and so is no change of the project.
     let changes_something = release.plan.steps.iter().any(|step| match step.action {
         Create | Delete => step.object.kind != "Job",
@@ -50,9 +52,28 @@ pub fn task_runs_in_each_deployment(episode: &Episode) -> Result<()> {
         "a deployment changes something without running the task"
     );
 
-    runs.retain(|run| !run.was_evicted);
+    runs.retain(|run| !run.was_evicted && job_created(episode, run) > release.moment);
     ensure!(runs.len() <= 1, "a deployment runs the task twice");
     Ok(())
+}
+
+/// Returns when the project of the last release was asked for. A release that supersedes a release
+/// of the same project only continues the rollout, although its plan lists the pending steps.
+fn first_request(episode: &Episode) -> Moment {
+    let mut requested = episode.release.moment;
+    for number in (1..episode.revision.number).rev() {
+        let Some(earlier) = episode.numbered(number) else {
+            break;
+        };
+        if episode.phase_of(number) != Some(Phase::Superseded)
+            || earlier.project != episode.release.project
+            || matches!(earlier.action, Action::Undo)
+        {
+            break;
+        }
+        requested = earlier.moment;
+    }
+    requested
 }
 
 /// Neither an automatic rollback nor an undo begins a run.
