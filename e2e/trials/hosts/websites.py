@@ -42,6 +42,7 @@ class Website:
         self.name = name
         self.host_name = f"{name}.example"
         self._hosts = nodes[0].lab.hosts
+        self._versions = itertools.count(2)
         self._path = namespace.path(f"deployments/{name}", "apps/v1")
 
         for node in nodes:
@@ -68,7 +69,8 @@ class Website:
 
     def start_rollout(self) -> None:
         """Changes the pod template, as soon as the servers accept a write."""
-        patch = {"spec": {"template": {"metadata": {"annotations": {"version": "2"}}}}}
+        version = str(next(self._versions))
+        patch = {"spec": {"template": {"metadata": {"annotations": {"version": version}}}}}
         wait_until(
             lambda: (
                 self.namespace.api.request("PATCH", self._path, patch, MERGE_PATCH).status == 200
