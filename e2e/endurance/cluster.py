@@ -5,6 +5,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from lab.faults import sync_wrapper
 from lab.waiting import poll
 from project import NAME, NEEDED_BY
 from provider import REPOSITORY
@@ -41,7 +42,7 @@ class Unavailable(Exception):
 
 @dataclass
 class Host:
-    """The first five fields are the arguments of a line `host`."""
+    """The first six fields are the arguments of a line `host`."""
 
     name: str
     # A kind of site of the lab, or the name of an earlier host whose network this one shares.
@@ -52,6 +53,8 @@ class Host:
     software: str = "none"
     # MiB for pods.
     memory: str = "1024"
+    # `slow` if the step `slow-disk` can delay its syncs, which makes each sync a little slower.
+    disk: str = "fast"
     is_up: bool = True
     # Whether it was removed from the cluster while it was off.
     is_retired: bool = False
@@ -169,6 +172,10 @@ class Cluster:
         self.network.lab[name].start_sshd()
         if self.kind_of_network(name) in BEHIND_NAT:
             self.network.lab[name].forward_ssh()
+
+        if self.hosts[name].disk == "slow":
+            words = sync_wrapper(self.network.lab[name])
+            self.network.write(name, "/etc/systemd/wrapper", "\n".join(map(str, words)))
 
         trusted = "/etc/ssl/certs/ca-certificates.crt"
         self.network.write(name, trusted, self.provider.trusted.read_text())

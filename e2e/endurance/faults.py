@@ -29,6 +29,11 @@ def choose_time(team, random):
     return {**choose_host(team, random), "seconds": str(random.choice([0, 5, 25]))}
 
 
+def choose_stall(team, random):
+    """Returns the arguments for a host that is slow for a moment, or beyond its timeouts."""
+    return {**choose_host(team, random), "seconds": random.choice(["3", "7", "15", "60"])}
+
+
 def is_only_fault(team, host, **_):
     """The precondition of most faults: this host runs, and so do all others."""
     return team.is_complete() and host in team.cluster.running()

@@ -123,6 +123,7 @@ class Generator:
                     "software": software,
                     "role": "server" if index < servers else "node",
                     "memory": memory,
+                    "disk": choice(["fast", "fast", "slow"]),
                 },
             )
 

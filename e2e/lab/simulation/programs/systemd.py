@@ -24,6 +24,8 @@ RUN = "/run/systemd/lab"
 JOURNAL = "/var/log/units"
 WANTS = f"{UNITS}/multi-user.target.wants"
 RC_LOCAL = "/etc/rc.local"
+# Optional words to put before the main command of each unit, one in each line.
+WRAPPER = "/etc/systemd/wrapper"
 # Exists while the host shuts down.
 STOPPING = f"{RUN}/stopping"
 # Seconds between SIGTERM and SIGKILL for the processes that are left after all units have stopped.
@@ -150,6 +152,9 @@ class Supervisor:
         environment = self.environment()
         words = expand(line.lstrip("-"), environment)
         words[0] = shutil.which(words[0], path=PATH) or words[0]
+        if is_main and os.path.exists(WRAPPER):
+            with open(WRAPPER) as wrapper:
+                words = wrapper.read().splitlines() + words
 
         self.child = subprocess.Popen(words, env=environment, cwd="/", start_new_session=True)
         if is_main:
