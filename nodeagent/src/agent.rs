@@ -70,6 +70,7 @@ async fn run_kubelet(
     runtime: Arc<dyn ContainerRuntime>,
     shutdown: CancellationToken,
 ) -> Result<(), KubeletError> {
+    hostfs::blocking::run(|| require_volumes_disk(&config.data_dir))?;
     hostfs::blocking::run(|| create_pods_dir(&config.data_dir))?;
     if let Err(error) = volume_store::loop_volume::snapshot::recover(&config.data_dir) {
         tracing::error!(
@@ -179,6 +180,13 @@ async fn serve_drivers(node: Arc<KubeletContext>) {
         plugin_registry::follow(&node.kubelet_dir, &handlers, &node.volumes.registering),
         node.dra.plugins.wipe_slices_of_missing_drivers(),
     );
+}
+
+/// Fails if the local volumes have a disk of their own, and that disk is not mounted.
+fn require_volumes_disk(data_dir: &Path) -> Result<(), KubeletError> {
+    let path = volume_store::loop_volume::directory(data_dir);
+    hostfs::data_disks::require_mounted(&path)
+        .map_err(|source| KubeletError::State { path, source })
 }
 
 /// Creates the directory of pods. It contains Secrets, so other users of the host get no access;

@@ -14,8 +14,10 @@ pub(crate) fn prepare(name: &str, type_: &str, path: &Path) -> io::Result<()> {
     create_dirs(path).map_err(|error| creation_error(path, &error))
 }
 
-/// Checks that the path has the requested type, and creates it if the type says so.
+/// Checks that the path has its disk and the requested type, and creates it if the type says so.
 pub(crate) fn check_type(name: &str, type_: &str, path: &Path) -> io::Result<()> {
+    hostfs::data_disks::require_mounted(path)?;
+
     let expected = match type_ {
         "" => return Ok(()),
         "DirectoryOrCreate" => {

@@ -5,6 +5,7 @@
 //! they must not depend on each other.
 
 pub mod blocking;
+pub mod data_disks;
 pub mod mounts;
 mod remove_tree;
 

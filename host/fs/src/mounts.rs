@@ -7,7 +7,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 /// Index of the mount point in a line of `/proc/self/mountinfo`.
-const MOUNT_POINT_FIELD: usize = 4;
+pub(crate) const MOUNT_POINT_FIELD: usize = 4;
 /// Index of the first optional field, such as `shared:1`. A `-` ends the optional fields.
 const FIRST_OPTIONAL_FIELD: usize = 6;
 
@@ -97,7 +97,7 @@ pub fn unmount_below(dir: &Path) -> io::Result<()> {
 }
 
 /// Decodes the octal escapes in `/proc/self/mountinfo`, such as `\040` for a space.
-fn unescape(text: &str) -> String {
+pub(crate) fn unescape(text: &str) -> String {
     let mut parts = text.split('\\');
     let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {

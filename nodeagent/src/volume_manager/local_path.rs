@@ -77,10 +77,12 @@ impl NodeDriver for LocalPathDriver {
     }
 }
 
-/// Returns whether the path is a block device, and fails if it does not suit the mode of the
-/// volume.
+/// Returns whether the path is a block device, and fails if its disk is missing, or if it does not
+/// suit the mode of the volume.
 fn is_device(volume: &VolumeSpec) -> io::Result<bool> {
     let path = volume.attribute("path");
+    hostfs::data_disks::require_mounted(Path::new(path))?;
+
     let problem = match fs::metadata(path).map(|metadata| metadata.file_type()) {
         Ok(file_type) if file_type.is_block_device() => return Ok(true),
         Ok(_) if volume.is_block => "is not a block device".to_owned(),

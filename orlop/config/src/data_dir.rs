@@ -7,6 +7,7 @@ use admin_types::data_dir::ADMIN_KUBECONFIG;
 pub use admin_types::data_dir::{DATA_DIR, DATA_DIR_VARIABLE};
 use anyhow::{Context, Result};
 use atomic_file::{Access, Durability};
+use hostfs::data_disks::require_mounted;
 
 /// Lock file in a node's directory, held by its agent.
 pub const AGENT_LOCK: &str = "agent.lock";
@@ -41,9 +42,20 @@ impl DataDir {
     /// the Secrets of pods.
     ///
     /// # Errors
-    /// When the directory cannot be created, or belongs to another user.
+    /// When its disk is not mounted, or the directory cannot be created, or belongs to another user.
     pub fn prepare(data_dir: &Path) -> Result<DataDir> {
         let create = || -> std::io::Result<PathBuf> {
+            // Without its disk, the directory would look as at a first start.
+            let layout = DataDir::new(data_dir);
+            for dir in [
+                layout.root(),
+                &layout.store(),
+                &layout.nodes(),
+                &layout.images(),
+            ] {
+                require_mounted(dir)?;
+            }
+
             std::fs::DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)

@@ -38,6 +38,7 @@ rm -rf "/etc/systemd/system/orlop-$1.service" /usr/local/bin/orlop /usr/local/bi
 rm -rf "/usr/local/bin/.orlop-$1-upgrade"
 if [ -n "$3" ]; then printf %s "$3" >/etc/orlop/config.yaml; else rm -f /etc/orlop/config.yaml; fi
 [ -s "/etc/orlop/$1.env" ] || rm -f "/etc/orlop/$1.env"
+rm -f /etc/orlop/mounts
 rmdir /etc/orlop 2>/dev/null || true
 systemctl daemon-reload
 for path in "$2"/* "$2"/.[!.]* /etc/orlop/* /etc/systemd/system/orlop-* /usr/local/bin/.orlop-* \
