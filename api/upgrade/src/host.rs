@@ -6,8 +6,14 @@ use std::time::Duration;
 use crate::api::{Order, Phase, Progress};
 
 /// Time for which each process of a new binary must get answers from a server without interruption.
+/// The answers are the evidence. The time only lets a crash shortly after the start show.
 pub const STABLE_TIME: Duration = Duration::from_secs(10);
-/// Time after which a new binary that is not healthy is killed. It leaves 15 of 60 seconds for the previous one.
+/// Time after which a new binary that is not healthy is killed. It leaves 15 of 60 seconds for the
+/// previous binary. Time in which the watcher itself could not run does not count.
+///
+/// A time is right here: a binary that hangs gives no evidence, and may be the very reason why no
+/// server answers. The timeout only takes another path. The installed binary starts again, no pod
+/// stops, and the upgrade can be repeated.
 pub const TRIAL_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What a running host does about an order.

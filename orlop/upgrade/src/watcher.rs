@@ -207,8 +207,11 @@ impl Watched {
                 .iter()
                 .find(|role| !installation.health_file(**role).exists())
         };
-        let deadline = tokio::time::Instant::now() + TRIAL_TIMEOUT;
+
+        // Polls are counted, so that a paused host or a hung disk does not use up the trial.
+        let mut watched_time = Duration::ZERO;
         loop {
+            watched_time += POLL_INTERVAL;
             if let Ok(status) = tokio::time::timeout(POLL_INTERVAL, self.exit()).await {
                 ensure!(
                     !self.is_stopping,
@@ -223,7 +226,7 @@ impl Watched {
                 // The pods of a host that shuts down may need longer than the trial.
                 _ if self.is_stopping => {}
                 None => return Ok(()),
-                Some(role) if tokio::time::Instant::now() > deadline => {
+                Some(role) if watched_time > TRIAL_TIMEOUT => {
                     let process = if *role == Role::Server {
                         "server"
                     } else {
