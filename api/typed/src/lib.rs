@@ -30,6 +30,7 @@ pub mod load_balancer;
 pub mod local_volume;
 pub mod log_search;
 pub mod network_attachment;
+pub mod next_images;
 pub mod node;
 pub mod node_machine;
 pub mod object;
