@@ -22,10 +22,10 @@ const FAULT_DURATION: Duration = Duration::from_secs(3);
 /// Number of acknowledged writes before, between and after faults.
 const WRITES: usize = 30;
 /// Sync delay that makes a leader transfer its leadership (150 ms or more), without reaching its followers' election
-/// timeout (300 ms or more).
+/// timeout (1 s or more).
 const SLOW_SYNC: Duration = Duration::from_millis(190);
 /// Sync delay that is longer than an election timeout.
-const VERY_SLOW_SYNC: Duration = Duration::from_millis(500);
+const VERY_SLOW_SYNC: Duration = Duration::from_millis(2500);
 /// Maximum number of attempts to see a leadership transfer. On a busy host, followers can start an election first.
 const MAX_ATTEMPTS: usize = 5;
 

@@ -47,8 +47,8 @@ const BATCH_BYTES: usize = 4 << 20;
 const BATCH_COUNT: usize = 4096;
 /// Maximum wait of the thread in a multi-member cluster, in milliseconds.
 const TICK_MS: u64 = 50;
-/// A batch that takes this long counts as slow. It is half of the minimum election timeout: a
-/// leader that is blocked for longer is replaced before it can transfer leadership.
+/// A batch that takes this long counts as slow. It is far below the election timeout, so a slow
+/// leader can transfer leadership before it is replaced.
 const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(150);
 /// Maximum time that a closing store waits for the leadership transfer and for writes in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -56,9 +56,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Returns the body of the next frame, or `None` if the stream has ended. Cancel-safe.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Bytes>> {
+        self.next_with_progress(|| ()).await
+    }
+
+    /// Like [`Self::next`], and calls `on_progress` whenever only a part of the frame has arrived.
+    pub(crate) async fn next_with_progress(
+        &mut self,
+        mut on_progress: impl FnMut(),
+    ) -> io::Result<Option<Bytes>> {
         loop {
             if let Some(body) = self.take()? {
                 return Ok(Some(body));
+            }
+            if !self.buffer.is_empty() {
+                on_progress();
             }
 
             if self.buffer.capacity() - self.buffer.len() < MIN_READ_BYTES {

@@ -372,8 +372,6 @@ impl PeerContext {
             .spawn(dialing)
             .await
             .map_err(io::Error::other)??;
-        let millis = i64::try_from(self.addresses.longest_rtt().as_millis()).unwrap_or(i64::MAX);
-        self.send_event(RaftEvent::RoundTripTime { millis });
         connector::move_to_runtime(&mut stream)?;
         Ok(stream)
     }

@@ -1,7 +1,7 @@
 //! Server side of Raft message streams from other members. Runs on the store thread.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,6 +19,8 @@ use crate::store_request::StoreRequest;
 
 /// Timeout for sending a [`StreamRejected`] message.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Minimum interval between two reports that a message is still arriving.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Errors of an incoming stream.
 #[derive(Debug, thiserror::Error)]
@@ -83,10 +85,35 @@ impl PeerService {
         version::check_peer(header.protocol).map_err(|error| Status::aborted(error.to_string()))?;
         self.set_peer_address(caller, header.address);
 
-        while let Some(message) = frames.next().await? {
+        let result = self.handle_messages(caller, frames).await;
+        // The outgoing stream also notices a crash, but possibly before the last heartbeat has been
+        // read here. That heartbeat would make the member look alive again.
+        self.report(RaftEvent::Unreachable { member: caller });
+        result
+    }
+
+    async fn handle_messages(
+        &self,
+        caller: u64,
+        frames: &mut FrameReader<TlsStream<TcpStream>>,
+    ) -> Result<(), StreamError> {
+        let mut reported_at = Instant::now();
+        let mut on_progress = || {
+            if reported_at.elapsed() >= PROGRESS_INTERVAL {
+                reported_at = Instant::now();
+                self.report(RaftEvent::Receiving { member: caller });
+            }
+        };
+
+        while let Some(message) = frames.next_with_progress(&mut on_progress).await? {
             self.handle_message(caller, &message)?;
         }
         Ok(())
+    }
+
+    fn report(&self, event: RaftEvent) {
+        // An error means that the store is closed.
+        let _ = self.send_request(StoreRequest::RaftEvent(event));
     }
 
     fn handle_message(&self, caller: u64, message: &Bytes) -> Result<(), Status> {

@@ -11,10 +11,6 @@ pytestmark = pytest.mark.needs(*SERVER_NEEDS)
 
 
 @pytest.mark.timed
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="The election timeout is at most 0.55 s and never grows, so votes arrive too late.",
-)
 def test_slow_election(servers: Servers) -> None:
     """While each sync takes 0.7 seconds, writes succeed again 30 seconds after a leader stalled."""
     with faults.slow_disk(servers.hosts, milliseconds=700):

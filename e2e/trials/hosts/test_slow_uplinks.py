@@ -9,10 +9,6 @@ pytestmark = pytest.mark.needs(*SERVER_NEEDS)
 
 
 @pytest.mark.timed
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="Raft heartbeats wait behind large appends for longer than the election timeout.",
-)
 def test_slow_uplinks(servers: Servers) -> None:
     """At 5 Mbit/s, each server stores a ConfigMap of 900 kB, and other writes succeed meanwhile.
 

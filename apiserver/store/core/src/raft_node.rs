@@ -16,6 +16,7 @@
 mod apply;
 mod batching;
 mod conf_changes;
+mod election;
 mod entry_cache;
 mod interface;
 mod leader;
@@ -45,6 +46,7 @@ pub use interface::{
 
 use batching::ProposalBatcher;
 use conf_changes::ConfChangeQueue;
+use election::{ElectionBackoff, ElectionTimeout};
 use entry_cache::EntryCache;
 use leader::{LeaderState, OverloadTransfer};
 use proposals::ProposalTracker;
@@ -84,12 +86,11 @@ pub struct RaftNode {
     leader_and_term: (u64, u64),
     last_ack: SentAck,
     election: ElectionTimeout,
+    backoff: ElectionBackoff,
     rng: ChaCha20Rng,
     tick: u64,
     now_ms: i64,
     next_tick_ms: i64,
-    /// Current length of a tick in milliseconds.
-    tick_ms: i64,
     next_expiry_ms: i64,
     /// Size of the log entries that no checkpoint covers yet.
     log_bytes: u64,
@@ -110,14 +111,6 @@ struct SentAck {
     term: u64,
     index: u64,
     tick: u64,
-}
-
-/// Random election timeout for one term and role.
-#[derive(Clone, Copy, Debug, Default)]
-struct ElectionTimeout {
-    /// Term and role for which the timeout was chosen.
-    epoch: Option<(u64, StateRole)>,
-    ticks: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -166,6 +159,7 @@ impl RaftNode {
         let storage = EntryCache::new(applied, hard_state, conf_state, entries);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raft = RawNode::new(&config(&settings, applied.index), storage, &logger)?;
+        let backoff = ElectionBackoff::new(raft.raft.term);
         let state = checkpoint.into_state();
 
         // The incarnation must exceed the incarnations of all earlier processes of this member.
@@ -197,11 +191,11 @@ impl RaftNode {
             leader_and_term: (0, 0),
             last_ack: SentAck::default(),
             election: ElectionTimeout::default(),
+            backoff,
             rng,
             tick: 0,
             now_ms,
             next_tick_ms: now_ms + settings.tick_ms,
-            tick_ms: settings.tick_ms,
             next_expiry_ms: now_ms,
             log_bytes,
             last_unpublished_index,
@@ -217,7 +211,7 @@ impl RaftNode {
             return Ok(node);
         }
 
-        node.randomize_election();
+        node.start_election_clock();
         // Apply committed entries first: they may remove the other members, and only then can this
         // member elect itself.
         node.process_ready();
@@ -253,7 +247,7 @@ impl RaftNode {
             RaftEvent::SnapshotSent { member, ok } => self.on_snapshot_sent(member, ok),
             RaftEvent::Unreachable { member } => self.on_unreachable(member),
             RaftEvent::Removed => self.halt_removed(),
-            RaftEvent::RoundTripTime { millis } => self.set_round_trip_time(millis),
+            RaftEvent::Receiving { member } => self.on_receiving(member),
             RaftEvent::SlowDisk => self.on_slow_disk(),
             RaftEvent::DiskFull => self.on_disk_full(),
             RaftEvent::Tick => self.advance_clock(now_ms),
@@ -485,19 +479,14 @@ impl RaftNode {
         }
     }
 
-    /// Handles a lost connection. If the leader is unreachable, it has probably crashed, so start
-    /// an election before the full timeout. If it has not, this does no harm: the pre-vote does not
-    /// increase the term.
+    /// Handles a lost connection.
     fn on_unreachable(&mut self, member: u64) {
         self.flush_before_resend();
         self.raft.report_unreachable(member);
         self.leader_state.learner_checks.remove(&member);
 
         if self.leader() == Some(member) && !self.is_leader() {
-            let min_ticks = self.settings.election_ticks;
-            self.raft.raft.election_elapsed = self.raft.raft.election_elapsed.max(min_ticks);
-            self.election.ticks = min_ticks + self.rng.random_range(1..=3);
-            self.randomize_election();
+            self.on_leader_unreachable(member);
         }
     }
 
@@ -517,23 +506,6 @@ impl RaftNode {
         if !rejected.is_empty() {
             self.actions.push_back(RaftAction::Reject(rejected));
         }
-    }
-
-    /// Sets the election timeout from this node's random number generator. Raft's own choice uses a
-    /// thread-local generator and would make runs irreproducible.
-    fn randomize_election(&mut self) {
-        let raft = &self.raft.raft;
-        let epoch = (raft.term, raft.state);
-        if self.election.epoch != Some(epoch) {
-            let min_ticks = self.settings.election_ticks;
-            self.election = ElectionTimeout {
-                epoch: Some(epoch),
-                ticks: self.rng.random_range(min_ticks..min_ticks * 2),
-            };
-        }
-        self.raft
-            .raft
-            .set_randomized_election_timeout(self.election.ticks);
     }
 
     fn maybe_checkpoint(&mut self) {

@@ -501,7 +501,7 @@ fn power_failure_while_installing(operation: u64) -> bool {
     for number in 0..3 {
         group.commit(lagging, Txn::put(format!("never-{number}"), value(number)));
     }
-    group.advance_time(1000);
+    group.wait_until(5000, |group| group.leader() != Some(lagging));
     let leader = group.wait_for_leader();
     for number in 0..60 {
         group.put(leader, &format!("k{number}"), &value(number));

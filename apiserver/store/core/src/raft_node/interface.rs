@@ -55,20 +55,19 @@ pub enum RaftEvent {
         /// Whether the receiver has stored it.
         ok: bool,
     },
-    /// The connection to a member failed, or messages to it were lost.
+    /// A connection to or from a member failed, or messages to it were lost.
     Unreachable {
         /// Member id.
         member: u64,
     },
-    /// A connection has shown the round-trip time to the most distant member.
-    RoundTripTime {
-        /// Time in milliseconds.
-        millis: i64,
+    /// A part of a message from a member has arrived, and the rest is still on its way.
+    Receiving {
+        /// Member id.
+        member: u64,
     },
     /// Another member reports that this member was removed from the cluster.
     Removed,
-    /// The disk of this member was slow: the last batch took at least half of the minimum election
-    /// timeout.
+    /// The disk of this member was slow in the last batch.
     SlowDisk,
     /// The disk has no space for new proposals.
     DiskFull,
@@ -212,10 +211,12 @@ pub enum ConfChangeError {
 pub struct RaftSettings {
     /// Id of this member, at least 1.
     pub member: u64,
-    /// Length of a Raft tick in milliseconds, unless members are far apart. Leaders send a
-    /// heartbeat with every tick.
+    /// Length of a Raft tick in milliseconds. Leaders send a heartbeat with every tick.
     pub tick_ms: i64,
-    /// Minimum election timeout in ticks.
+    /// Minimum election timeout in ticks. The default is one second, as in etcd.
+    ///
+    /// Only a time can reveal a leader that has lost its power or whose disk hangs. A wrong guess
+    /// costs an election but no write, and repeated elections lengthen the timeout.
     pub election_ticks: usize,
     /// Minimum log size for a checkpoint, in bytes.
     pub checkpoint_log_bytes: u64,
@@ -258,7 +259,7 @@ impl RaftSettings {
         Self {
             member,
             tick_ms: 50,
-            election_ticks: 6,
+            election_ticks: 20,
             checkpoint_log_bytes: 8 << 20,
             replay_event_bytes: 128 << 20,
             expiry_batch_ms: 2000,

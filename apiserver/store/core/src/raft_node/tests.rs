@@ -16,6 +16,10 @@ pub(super) struct Group {
     pub(super) nodes: BTreeMap<u64, RaftNode>,
     pub(super) now_ms: i64,
     pub(super) isolated: Option<u64>,
+    /// Returns how many milliseconds a message takes.
+    pub(super) delay: fn(&Message) -> i64,
+    /// Messages on their way, each with the time of its arrival.
+    in_transit: Vec<(i64, Message)>,
     /// Appends with entries: time, receiver, and number of entries.
     pub(super) appends: Vec<(i64, u64, usize)>,
     pub(super) outcomes: Vec<(u64, TxnOutcome)>,
@@ -55,7 +59,7 @@ fn node(members: u64, member: u64, seed: u64) -> RaftNode {
         notes: Vec::new(),
     };
     let settings = RaftSettings {
-        request_timeout_ticks: 40,
+        request_timeout_ticks: 100,
         hash_check_ticks: 10,
         idle_hash_check_ticks: 10,
         ..RaftSettings::new(member)
@@ -71,6 +75,8 @@ impl Group {
                 .collect(),
             now_ms: 0,
             isolated: None,
+            delay: |_| 0,
+            in_transit: Vec::new(),
             appends: Vec::new(),
             outcomes: Vec::new(),
             rejected: Vec::new(),
@@ -119,6 +125,16 @@ impl Group {
                 if self.isolated == Some(message.from) || self.isolated == Some(message.to) {
                     continue;
                 }
+                let arrival_ms = self.now_ms + (self.delay)(&message);
+                self.in_transit.push((arrival_ms, message));
+            }
+
+            let now_ms = self.now_ms;
+            for (_, message) in self
+                .in_transit
+                .extract_if(.., |(arrival_ms, _)| *arrival_ms <= now_ms)
+            {
+                busy = true;
                 if let Some(node) = self.nodes.get_mut(&message.to) {
                     node.handle(RaftEvent::Message(Box::new(message)), self.now_ms);
                 }
@@ -284,7 +300,7 @@ fn three_members_replicate_and_survive_lost_leader() {
             },
         );
         group.send_event(first, RaftEvent::ReadIndex { request_id: 301 });
-        group.advance_time(1500);
+        group.advance_time(4000);
         let second = group.leader().expect("another leader");
         group.send_event(
             second,
@@ -312,7 +328,7 @@ fn three_members_replicate_and_survive_lost_leader() {
                 txn: Txn::put("never", "v"),
             },
         );
-        group.advance_time(3000);
+        group.advance_time(6000);
         assert_eq!(
             group.rejected.last(),
             Some(&(302, RequestError::NotLeader { leader: None }))
@@ -432,7 +448,7 @@ fn inflight_write_is_applied_once_after_leader_change() {
             txn: Txn::put("a", "v"),
         },
     );
-    group.advance_time(1000);
+    group.advance_time(4000);
     let second = group.leader().expect("another leader");
     group.send_event(
         second,
@@ -611,19 +627,6 @@ fn member_keeps_ticking_after_clock_is_set_back() {
     }
     group.advance_time(3000);
     assert!(group.leader().is_some_and(|second| second != leader));
-}
-
-#[test]
-fn ticks_follow_the_round_trip_time_within_limits() {
-    let mut group = Group::new(3);
-    group.advance_time(2000);
-    let node = group.nodes.get_mut(&1).unwrap();
-    for (step, (millis, expected)) in (1..).zip([(200, 100), (5000, 150), (20, 50)]) {
-        let now = group.now_ms + step * 150;
-        node.handle(RaftEvent::RoundTripTime { millis }, now);
-        node.handle(RaftEvent::Tick, now);
-        assert_eq!(node.poll_timeout(), Some(now + expected), "{millis}");
-    }
 }
 
 #[test]

@@ -58,20 +58,11 @@ impl RaftNode {
         !self.halted && !is_settled
     }
 
-    /// Lengthens the ticks, so that the election timeout is about three round trips.
-    ///
-    /// A leader sends one heartbeat per tick, and other members may still use the shortest election
-    /// timeout. A tick is therefore limited to half of that timeout.
-    pub(super) fn set_round_trip_time(&mut self, millis: i64) {
-        let max_tick_ms = self.settings.tick_ms * self.settings.election_ticks as i64 / 2;
-        self.tick_ms = (millis / 2).min(max_tick_ms).max(self.settings.tick_ms);
-    }
-
     pub(super) fn advance_clock(&mut self, now_ms: i64) {
         // If the clock was set back, continue ticking.
-        let due = now_ms >= self.next_tick_ms || self.next_tick_ms > now_ms + self.tick_ms;
+        let due = now_ms >= self.next_tick_ms || self.next_tick_ms > now_ms + self.settings.tick_ms;
         if due && self.needs_ticks() {
-            self.next_tick_ms = now_ms + self.tick_ms;
+            self.next_tick_ms = now_ms + self.settings.tick_ms;
             self.tick();
         }
 
@@ -84,8 +75,7 @@ impl RaftNode {
 
     fn tick(&mut self) {
         self.tick += 1;
-        self.raft.tick();
-        self.randomize_election();
+        self.tick_raft();
 
         if self
             .removed_at_tick
