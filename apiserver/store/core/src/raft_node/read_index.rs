@@ -13,7 +13,7 @@ use raft::eraftpb::{Message, MessageType};
 use super::{RaftAction, RaftNode, RequestError};
 use crate::crypt::le_u64;
 
-/// Ticks after which a ReadIndex request counts as lost.
+/// Ticks without a response after which another request is sent. A late response still counts.
 const RETRY_TICKS: u64 = 3;
 
 /// Read requests by progress.
@@ -21,8 +21,11 @@ const RETRY_TICKS: u64 = 3;
 pub(super) struct ReadIndexQueue {
     /// Not sent yet.
     waiting: Vec<PendingRead>,
-    /// Sent to the leader. There is only one request at a time.
-    inflight: Option<InflightReadIndex>,
+    /// Sent to the leader, by the number of their first request. The response to that request or to
+    /// any later request confirms them.
+    inflight: BTreeMap<u64, Vec<PendingRead>>,
+    /// Tick of the newest request, while further requests wait for its response.
+    sent_at: Option<u64>,
     /// Confirmed, by read index. This index may not be applied yet.
     confirmed: BTreeMap<u64, Vec<PendingRead>>,
     next: u64,
@@ -46,20 +49,12 @@ struct PendingRead {
     since: u64,
 }
 
-#[derive(Debug)]
-struct InflightReadIndex {
-    context: ReadIndexContext,
-    /// Tick of the request.
-    sent_at: u64,
-    readers: Vec<PendingRead>,
-}
-
 // === impl ReadIndexQueue ===
 
 impl ReadIndexQueue {
-    /// Returns whether a request must be sent: there are waiting reads and no request is in flight.
+    /// Returns whether a request must be sent: reads are unconfirmed, and no response is awaited.
     fn needs_request(&self) -> bool {
-        self.inflight.is_none() && !self.waiting.is_empty()
+        self.sent_at.is_none() && !(self.waiting.is_empty() && self.inflight.is_empty())
     }
 
     /// Starts a request for all waiting reads. `context` creates its context from the number.
@@ -69,20 +64,19 @@ impl ReadIndexQueue {
         context: impl FnOnce(u64) -> ReadIndexContext,
     ) -> ReadIndexContext {
         self.next += 1;
-        let context = context(self.next);
-        self.inflight = Some(InflightReadIndex {
-            context,
-            sent_at: tick,
-            readers: std::mem::take(&mut self.waiting),
-        });
-        context
+        self.sent_at = Some(tick);
+        if !self.waiting.is_empty() {
+            self.inflight
+                .insert(self.next, std::mem::take(&mut self.waiting));
+        }
+        context(self.next)
     }
 
-    /// Drops the request in flight if it was sent before `tick`. Its reads get a new request with
-    /// another number, so a late response cannot be mistaken for the response to the new request.
+    /// Allows another request if the newest request was sent before `tick`. It gets another number,
+    /// so a late response cannot confirm reads that began after its own request.
     pub(super) fn retry_if_sent_before(&mut self, tick: u64) {
-        if let Some(inflight) = self.inflight.take_if(|inflight| inflight.sent_at < tick) {
-            self.waiting.extend(inflight.readers);
+        if self.sent_at.is_some_and(|sent_at| sent_at < tick) {
+            self.sent_at = None;
             self.recent_responders.clear();
         }
     }
@@ -101,20 +95,22 @@ impl ReadIndexQueue {
         self.retry_if_sent_before(tick.saturating_sub(RETRY_TICKS));
     }
 
-    /// Records the read index for the reads in flight, if one of the responses belongs to their
-    /// request.
-    pub(super) fn record_confirmations(&mut self, states: Vec<ReadState>) {
+    /// Records the read index of each response for the reads that began before its request.
+    pub(super) fn record_confirmations(&mut self, states: Vec<ReadState>, incarnation: u64) {
         for state in states {
-            // Compare the complete context: an earlier incarnation used the same numbers.
-            let context = ReadIndexContext::decode(&state.request_ctx);
-            if let Some(inflight) = self
-                .inflight
-                .take_if(|inflight| Some(inflight.context) == context)
-            {
-                self.confirmed
-                    .entry(state.index)
-                    .or_default()
-                    .extend(inflight.readers);
+            let Some(context) = ReadIndexContext::decode(&state.request_ctx) else {
+                continue;
+            };
+            // An earlier incarnation used the same numbers.
+            if context.incarnation != incarnation {
+                continue;
+            }
+
+            if context.number == self.next {
+                self.sent_at = None;
+            }
+            for (_, reads) in self.inflight.extract_if(..=context.number, |_, _| true) {
+                self.confirmed.entry(state.index).or_default().extend(reads);
             }
         }
     }
@@ -123,9 +119,10 @@ impl ReadIndexQueue {
     pub(super) fn take_timed_out(&mut self, tick: u64) -> Vec<(u64, RequestError)> {
         let mut rejected = Vec::new();
         reject_older_reads(&mut self.waiting, tick, &mut rejected);
-        if let Some(inflight) = &mut self.inflight {
-            reject_older_reads(&mut inflight.readers, tick, &mut rejected);
-        }
+        self.inflight.retain(|_, reads| {
+            reject_older_reads(reads, tick, &mut rejected);
+            !reads.is_empty()
+        });
         for reads in self.confirmed.values_mut() {
             reject_older_reads(reads, tick, &mut rejected);
         }

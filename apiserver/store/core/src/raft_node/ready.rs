@@ -89,7 +89,8 @@ impl RaftNode {
             let committed = ready.take_committed_entries();
             let confirmed = ready.take_read_states();
             self.raft.advance_append_async(ready);
-            self.read_queue.record_confirmations(confirmed);
+            self.read_queue
+                .record_confirmations(confirmed, self.incarnation);
             self.on_leader_change();
             self.apply(committed);
             self.complete_reads();

@@ -186,3 +186,21 @@ fn leader_sends_heartbeats_to_last_responder_then_to_all() {
     let (requests, _) = handle_event(&mut group, leader, RaftEvent::ReadIndex { request_id: 3 });
     assert_eq!(kinds(&requests), [(MessageType::MsgHeartbeat, others[0])]);
 }
+
+#[test]
+fn late_response_confirms_only_reads_that_began_before_its_request() {
+    let (mut group, _, others) = group(3);
+    group.delay = |message| match message.get_msg_type() {
+        MessageType::MsgReadIndexResp => 700,
+        _ => 0,
+    };
+
+    group.send_event(others[0], RaftEvent::ReadIndex { request_id: 1 });
+    group.advance_time(100);
+    group.send_event(others[0], RaftEvent::ReadIndex { request_id: 2 });
+    group.advance_time(600);
+    assert_eq!(group.confirmed, [1]);
+
+    group.advance_time(300);
+    assert_eq!(group.confirmed, [1, 2]);
+}
