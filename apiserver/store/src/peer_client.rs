@@ -287,8 +287,11 @@ async fn run_peer(context: PeerContext, member: u64, queue: Arc<SendQueue>) {
         }
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);
-        // Drop the old messages: Raft knows that they are lost, and sends what is needed now.
-        queue.frames.lock().clear();
+        // Drop the old messages: Raft learns that they are lost, and sends what is needed now.
+        let dropped = std::mem::take(&mut *queue.frames.lock());
+        if !dropped.is_empty() {
+            context.send_event(RaftEvent::Unreachable { member });
+        }
         frames = Vec::new();
     }
 }

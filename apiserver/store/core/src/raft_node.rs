@@ -486,6 +486,7 @@ impl RaftNode {
         self.leader_state.learner_checks.remove(&member);
 
         if self.leader() == Some(member) && !self.is_leader() {
+            self.proposals.on_connection_lost();
             self.on_leader_unreachable(member);
         }
     }

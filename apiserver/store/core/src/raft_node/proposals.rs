@@ -17,7 +17,13 @@ use crate::txn::Txn;
 /// No more transactions are added to a command once it has this size.
 const BATCH_BYTES: usize = 4 << 20;
 /// Ticks until a command is proposed again to the same leader. Doubles with each retry.
+///
+/// A leader drops proposals without a response, for example while its disk is full, so only a time
+/// can start the retry. A needless retry costs bandwidth, but is not applied twice.
 const RETRY_TICKS: u64 = 20;
+/// While the connection is intact, a retry also waits until the commands in flight can have crossed
+/// a link of this speed (0.5 Mbit/s). Copies would only delay the originals.
+const SLOW_LINK_BYTES_PER_TICK: usize = 3125;
 /// Number of attempts after which the retry delay stops growing.
 const MAX_BACKOFF_ATTEMPTS: u32 = 6;
 
@@ -58,6 +64,8 @@ struct InflightProposal {
 struct Attempts {
     count: u32,
     last_tick: u64,
+    /// Whether the connection to the leader has failed since the last attempt.
+    is_connection_lost: bool,
 }
 
 // === impl ProposalTracker ===
@@ -121,6 +129,7 @@ impl ProposalTracker {
                 since,
                 proposed: Some(Attempts {
                     count: 1,
+                    is_connection_lost: false,
                     last_tick: tick,
                 }),
             },
@@ -152,6 +161,15 @@ impl ProposalTracker {
         }
     }
 
+    /// Records that the commands in flight may have been lost with the connection to the leader.
+    pub(super) fn on_connection_lost(&mut self) {
+        for proposal in self.inflight.values_mut() {
+            if let Some(attempts) = &mut proposal.proposed {
+                attempts.is_connection_lost = true;
+            }
+        }
+    }
+
     /// Returns all commands in flight, to propose them to a new leader.
     pub(super) fn retry_all(&mut self, tick: u64) -> Vec<(u64, Bytes)> {
         self.inflight
@@ -163,9 +181,12 @@ impl ProposalTracker {
     /// Returns the commands that should have been applied by now, because their proposals may be
     /// lost.
     pub(super) fn take_retries(&mut self, tick: u64, is_leader: bool) -> Vec<(u64, Bytes)> {
+        let sizes = self.inflight.values().map(|proposal| proposal.data.len());
+        let transfer_ticks = (sizes.sum::<usize>() / SLOW_LINK_BYTES_PER_TICK) as u64;
+
         let mut retries = Vec::new();
         for (sequence, proposal) in &mut self.inflight {
-            if proposal.needs_retry(tick, is_leader) {
+            if proposal.needs_retry(tick, is_leader, transfer_ticks) {
                 retries.push((*sequence, proposal.propose(tick)));
             }
         }
@@ -251,7 +272,7 @@ impl ProposalTracker {
 // === impl InflightProposal ===
 
 impl InflightProposal {
-    fn needs_retry(&self, tick: u64, is_leader: bool) -> bool {
+    fn needs_retry(&self, tick: u64, is_leader: bool, transfer_ticks: u64) -> bool {
         let Some(attempts) = self.proposed else {
             return true;
         };
@@ -260,7 +281,10 @@ impl InflightProposal {
             return false;
         }
 
-        let delay = (RETRY_TICKS << attempts.count.min(MAX_BACKOFF_ATTEMPTS)) / 2;
+        let mut delay = (RETRY_TICKS << attempts.count.min(MAX_BACKOFF_ATTEMPTS)) / 2;
+        if !attempts.is_connection_lost {
+            delay += transfer_ticks;
+        }
         tick >= attempts.last_tick + delay
     }
 
@@ -269,6 +293,7 @@ impl InflightProposal {
         let earlier_count = self.proposed.map_or(0, |attempts| attempts.count);
         self.proposed = Some(Attempts {
             count: earlier_count + 1,
+            is_connection_lost: false,
             last_tick: tick,
         });
         self.data.clone()
@@ -344,8 +369,20 @@ mod tests {
     }
 
     #[test]
-    fn retries_with_exponential_backoff() {
+    fn large_command_is_repeated_only_after_a_lost_connection() {
         let mut proposals = proposals(1);
+        proposals.next_proposal(0);
+        assert!(proposals.take_retries(100, false).is_empty());
+
+        proposals.on_connection_lost();
+        assert_eq!(proposals.take_retries(101, false).len(), 1);
+        assert!(proposals.take_retries(200, false).is_empty());
+    }
+
+    #[test]
+    fn retries_with_exponential_backoff() {
+        let mut proposals = ProposalTracker::new(1, 1, 1);
+        proposals.enqueue(0, Txn::put("k", "v"), 0);
         proposals.next_proposal(0);
         let retried_at: Vec<u64> = (0..200)
             .filter(|tick| !proposals.take_retries(*tick, false).is_empty())
