@@ -1,5 +1,5 @@
 //! Opens TLS connections to other members. The user of the store supplies the certificates, and
-//! ALPN selects between a Raft message stream and gRPC. Short TCP timeouts detect dead peers.
+//! ALPN selects between a Raft message stream and gRPC. TCP timeouts detect dead peers.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -24,11 +24,15 @@ use crate::peer_addresses::PeerAddresses;
 pub const PEER_PROTOCOL: &[u8] = b"orlop-peer/1";
 
 const GRPC_PROTOCOL: &[u8] = b"h2";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time without a response after which a connection counts as dead.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for the answer to a ping of HTTP/2, in addition to its round trip.
-const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for each of the TCP and TLS handshakes. It allows for one lost SYN, and only starts a retry.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time in which the peer's kernel acknowledges no byte, after which the connection is replaced.
+///
+/// A dead path sends no signal, so only a time can start the search for another path. A slow link
+/// keeps acknowledging bytes. There are no HTTP/2 pings, because they would wait behind a snapshot.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval of TCP keep-alive probes on an idle connection.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which the other addresses of a member are tried too.
 const FALLBACK_DELAY: Duration = Duration::from_millis(100);
 /// Flow-control windows of HTTP/2, in bytes.
@@ -106,8 +110,6 @@ pub(crate) fn channel(
     let connector = connector.clone();
     let addresses = addresses.clone();
     let endpoint = Endpoint::from_static(PEER_URL)
-        .http2_keep_alive_interval(Duration::from_secs(1))
-        .keep_alive_timeout(PING_TIMEOUT + 2 * addresses.longest_rtt())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
 
@@ -209,9 +211,8 @@ fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = stream.as_fd();
     sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, TCP_USER_TIMEOUT / 2)?;
-    sockopt::set_tcp_keepintvl(socket, TCP_USER_TIMEOUT / 2)?;
-    sockopt::set_tcp_keepcnt(socket, 2)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_user_timeout(socket, TCP_USER_TIMEOUT.as_millis() as u32)?;
     Ok(())
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::peer::raft_peer_client::RaftPeerClient;
@@ -44,11 +44,12 @@ const MAX_IDLE_BUFFER_BYTES: usize = 1 << 20;
 const MAX_QUEUED_CHUNKS: usize = 4;
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
-/// Connections that lasted longer count as stable and reset the backoff.
-const STABLE_AFTER: Duration = Duration::from_secs(2);
+/// Connections that lasted longer count as stable and reset the backoff. An attempt to connect
+/// fails sooner.
+const STABLE_AFTER: Duration = Duration::from_secs(7);
 /// Time after which an unreachable member is logged as a warning.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(8);
-/// Timeout for sending a snapshot.
+/// Time in which the receiver takes no chunk of a snapshot, after which the transfer starts again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of a status request, in addition to the round trips of TCP, TLS and HTTP/2.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -162,13 +163,7 @@ impl PeerClients {
         let message = message.write_to_bytes().map(Bytes::from);
         self.context.runtimes.shared.spawn(async move {
             let sent = match message {
-                Ok(message) => {
-                    let transfer = context.send_snapshot(member, message, checkpoint);
-                    match tokio::time::timeout(SNAPSHOT_TIMEOUT, transfer).await {
-                        Ok(result) => result,
-                        Err(_) => Err(Status::deadline_exceeded("timed out")),
-                    }
-                }
+                Ok(message) => context.send_snapshot(member, message, checkpoint).await,
                 Err(_) => Err(Status::internal("cannot encode the message")),
             };
 
@@ -412,8 +407,20 @@ impl PeerContext {
             }
         });
 
-        client.install_snapshot(into_stream(stream)).await?;
-        Ok(())
+        // A transfer may take any time, as long as it makes progress.
+        let progress = Arc::new(Notify::new());
+        let chunk_taken = progress.clone();
+        let stream = into_stream(stream).inspect(move |_| chunk_taken.notify_one());
+        let stalled = async {
+            while tokio::time::timeout(SNAPSHOT_TIMEOUT, progress.notified())
+                .await
+                .is_ok()
+            {}
+        };
+        tokio::select! {
+            response = client.install_snapshot(stream) => response.map(drop),
+            () = stalled => Err(Status::deadline_exceeded("the transfer makes no progress")),
+        }
     }
 }
 
