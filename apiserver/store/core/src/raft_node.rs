@@ -432,6 +432,7 @@ impl RaftNode {
         }
 
         self.on_transferee_vote(&message);
+        self.record_disk_speed(&message);
         let from = message.from;
         let is_append_response = message.get_msg_type() == MessageType::MsgAppendResponse;
 

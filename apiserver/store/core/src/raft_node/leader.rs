@@ -1,7 +1,7 @@
 //! Periodic tasks of the leader: promotes learners, starts corruption checks, keeps log entries for
 //! lagging followers, and transfers leadership if its disk is slow or full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{ConfChangeType, Message, MessageType};
 
@@ -28,10 +28,15 @@ const SLOW_DISK_WINDOW_TICKS: u64 = 200;
 /// Minimum number of ticks between two such transfers: if all disks are slow or full, another
 /// leader is no better.
 const MIN_TRANSFER_INTERVAL_TICKS: u64 = 600;
+/// Value of `priority` in the acknowledgements of a follower whose disk is slow. Raft itself reads
+/// that field only in requests for votes.
+const SLOW_DISK_PRIORITY: i64 = -1;
 
 /// State of leadership transfers because of a slow or full disk.
 #[derive(Debug, Default)]
 pub(super) struct OverloadTransfer {
+    /// Whether the last sync was slow.
+    pub(super) is_disk_slow: bool,
     /// Tick at which the disk was slow.
     slow_at: Option<u64>,
     /// Tick of the last transfer.
@@ -58,6 +63,10 @@ pub(super) struct LeaderState {
     /// Commit index that was last sent to each member.
     pub(super) sent_commits: BTreeMap<u64, u64>,
     pub(super) deferred: DeferredAppends,
+    /// Followers that have reported a slow disk.
+    slow_followers: BTreeSet<u64>,
+    /// Last log index when the leader's disk was slow for the second time in a row.
+    slow_since_index: Option<u64>,
 }
 
 /// State of the leader when it checked whether a learner can be promoted.
@@ -74,6 +83,11 @@ pub(super) struct SnapshotProgress {
     needs_after: u64,
     /// Tick of the last progress; `None` while the snapshot has not arrived.
     advanced_at: Option<u64>,
+}
+
+/// Returns whether a message acknowledges log entries.
+fn is_acknowledgement(message: &Message) -> bool {
+    message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject && message.index > 0
 }
 
 // === impl SnapshotProgress ===
@@ -157,6 +171,7 @@ impl RaftNode {
 
     /// Handles a slow disk. On the leader it delays all writes.
     pub(super) fn on_slow_disk(&mut self) {
+        self.overload.is_disk_slow = true;
         if !self.is_leader() || self.is_only_member() {
             return;
         }
@@ -166,8 +181,49 @@ impl RaftNode {
             .slow_at
             .is_some_and(|slow_at| self.tick <= slow_at + SLOW_DISK_WINDOW_TICKS);
         self.overload.slow_at = Some(self.tick);
-        if is_repeated {
-            self.maybe_transfer_leader();
+        if !is_repeated {
+            self.leader_state.slow_since_index = None;
+            return;
+        }
+
+        // A transfer pauses writes for several syncs, so it needs evidence of a faster disk: the
+        // follower has written the same entries, and has not been slow.
+        let last_index = self.raft.raft.raft_log.last_index();
+        let slow_since_index = *self.leader_state.slow_since_index.get_or_insert(last_index);
+        let mut faster_voters = self.match_indexes();
+        faster_voters.retain(|member, matched| {
+            *member != self.settings.member
+                && *matched >= slow_since_index
+                && self.conf_state().voters.contains(member)
+                && !self.leader_state.slow_followers.contains(member)
+        });
+        let fastest = faster_voters
+            .into_iter()
+            .max_by_key(|(_, matched)| *matched);
+        if let Some((transferee, _)) = fastest {
+            self.maybe_transfer_leader(transferee);
+        }
+    }
+
+    /// Marks the acknowledgements among the messages if the disk of this member is slow.
+    pub(super) fn report_disk_speed(&self, messages: &mut [Message]) {
+        for message in messages {
+            if self.overload.is_disk_slow && is_acknowledgement(message) {
+                message.priority = SLOW_DISK_PRIORITY;
+            }
+        }
+    }
+
+    /// Records what an acknowledgement says about the disk of a follower.
+    pub(super) fn record_disk_speed(&mut self, message: &Message) {
+        if !is_acknowledgement(message) {
+            return;
+        }
+
+        if message.priority == SLOW_DISK_PRIORITY {
+            self.leader_state.slow_followers.insert(message.from);
+        } else {
+            self.leader_state.slow_followers.remove(&message.from);
         }
     }
 
@@ -185,13 +241,15 @@ impl RaftNode {
             prs.get(**voter)
                 .is_some_and(|progress| progress.recent_active)
         });
-        if active.count() > voters.len() / 2 {
-            self.maybe_transfer_leader();
+        if active.count() > voters.len() / 2
+            && let Some(transferee) = self.transferee_candidate()
+        {
+            self.maybe_transfer_leader(transferee);
         }
     }
 
-    /// Transfers leadership to a voter that is up to date, if there is one.
-    pub(super) fn maybe_transfer_leader(&mut self) {
+    /// Transfers leadership to a voter if it is up to date, unless the last transfer was recent.
+    fn maybe_transfer_leader(&mut self, transferee: u64) {
         if !self.is_leader() || self.is_only_member() {
             return;
         }
@@ -201,15 +259,11 @@ impl RaftNode {
             .transferred_at
             .is_some_and(|transferred_at| self.tick < transferred_at + MIN_TRANSFER_INTERVAL_TICKS);
         let raft = &self.raft.raft;
-        let is_up_to_date = |transferee: &u64| {
-            let progress = raft.prs().get(*transferee);
-            progress.is_some_and(|progress| {
-                progress.recent_active && progress.matched >= raft.raft_log.committed
-            })
-        };
+        let is_up_to_date = raft.prs().get(transferee).is_some_and(|progress| {
+            progress.recent_active && progress.matched >= raft.raft_log.committed
+        });
 
-        if !is_too_early && let Some(transferee) = self.transferee_candidate().filter(is_up_to_date)
-        {
+        if !is_too_early && is_up_to_date {
             self.overload.slow_at = None;
             self.overload.transferred_at = Some(self.tick);
             self.overload.transferee = Some(transferee);

@@ -76,6 +76,7 @@ impl RaftNode {
             // Votes and acknowledgements promise durability, so they wait for the pending sync.
             let mut messages = ready.take_persisted_messages();
             messages.retain(|message| self.should_send(message));
+            self.report_disk_speed(&mut messages);
             if let Some(number) = self.pending_sync {
                 let after_sync: Vec<_> = messages
                     .extract_if(.., |message| requires_sync(message))
@@ -100,6 +101,8 @@ impl RaftNode {
     /// Handles the end of the sync with this number, and releases the messages that waited for it.
     pub(super) fn on_persisted(&mut self, number: u64) {
         self.raft.on_persist_ready(number);
+        // If this sync was slow, `RaftEvent::SlowDisk` follows.
+        self.overload.is_disk_slow = false;
         if let Some((_, index)) = self.installed_snapshot.take_if(|(sync, _)| *sync <= number) {
             self.raft.advance_apply_to(index);
         }

@@ -690,6 +690,30 @@ fn leader_with_slow_disk_transfers_leadership() {
 }
 
 #[test]
+fn slow_leader_transfers_leadership_only_to_a_faster_disk() {
+    let mut group = Group::new(3);
+    group.advance_time(2000);
+    let leader = group.leader().expect("a leader");
+    let recovering = leader % 3 + 1;
+    let slow = recovering % 3 + 1;
+
+    for (slow_members, expected) in [
+        (vec![leader, slow, recovering], leader),
+        (vec![leader, slow], recovering),
+    ] {
+        for request_id in 0..4 {
+            let txn = Txn::put("k", "v");
+            group.send_event(leader, RaftEvent::Propose { request_id, txn });
+            for member in &slow_members {
+                group.send_event(*member, RaftEvent::SlowDisk);
+            }
+            group.now_ms += 700;
+        }
+        assert_eq!(group.leader(), Some(expected));
+    }
+}
+
+#[test]
 fn leader_with_full_disk_transfers_leadership() {
     let mut group = Group::new(3);
     group.advance_time(2000);
