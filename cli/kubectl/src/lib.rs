@@ -67,6 +67,7 @@ mod scale;
 mod set;
 pub mod signals;
 pub mod ssh_destination;
+pub mod ssh_sharing;
 mod table;
 pub mod tabwriter;
 mod taint;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use kubectl::error::{Error, Result, message};
 use kubectl::report;
+use kubectl::ssh_sharing::Sharing;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::{Instant, timeout};
@@ -130,10 +131,13 @@ impl SshArgs {
 
     /// Logs in and becomes root. Fails if another `orlop node` command is working on the host.
     pub async fn connect(&self, destination: &Destination, host_key: HostKey) -> Result<Shell> {
+        let arguments = self.arguments(destination, host_key);
+        let sharing = Sharing::select(&arguments)
+            .await
+            .map_err(|error| cannot_run(&error))?;
         let mut command = Command::new("ssh");
-        command
-            .args(self.arguments(destination, host_key))
-            .arg("sh");
+        command.args(sharing.options).args(arguments).arg("sh");
+
         let label = destination.to_string();
         let mut shell =
             Shell::log_in(command, label.clone(), || self.sudo_password(&label)).await?;
