@@ -146,6 +146,7 @@ impl Nodes {
                 .map(|name| (name.clone(), silence(name)))
                 .collect(),
             unreachable_nodes: self.silent.keys().cloned().collect(),
+            ..SilenceReport::default()
         }
     }
 
