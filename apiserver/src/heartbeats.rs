@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api_typed::heartbeat;
-use apiserver_core::heartbeats::{Heartbeat, HeartbeatTable, NodeUsage, ServerStatus};
+use apiserver_core::heartbeats::{
+    ClusterRouting, Heartbeat, HeartbeatTable, NodeRouting, NodeUsage, ServerStatus,
+};
 use apiserver_core::{RequestInfo, Response, User, node_names};
 use parking_lot::Mutex;
-use proto::tunnel::{HeartbeatAck, NodeHeartbeat};
+use proto::tunnel::{self as wire, HeartbeatAck, NodeHeartbeat};
 use store::{LeaderStatus, Store};
 use tokio::sync::watch;
 
@@ -53,9 +55,12 @@ impl NodeHeartbeats {
             cpu_millis: usage.cpu_millis,
             memory_bytes: usage.memory_bytes,
         });
+        let is_draining = heartbeat.is_draining;
         let heartbeat = Heartbeat {
             usage,
             unreachable_nodes: heartbeat.unreachable_nodes,
+            routing: heartbeat.routing.map(decode_routing),
+            disk_wait_millis: heartbeat.disk_wait_millis,
         };
 
         // The time is read under the lock, so that it never decreases for the table.
@@ -67,10 +72,22 @@ impl NodeHeartbeats {
         };
         let is_recorded = table.record(node, heartbeat, server);
 
+        // Without a quorum, the table's clock stands still, so a dead node would count for ever.
+        let routing = if !server.has_quorum {
+            None
+        } else if is_draining {
+            Some(encode_routing(table.cluster_routing(server)))
+        } else {
+            Some(wire::ClusterRouting::default())
+        };
+        let min_interval = table.min_interval();
+
         Some(HeartbeatAck {
             server: raft.member,
             servers: raft.members as u64,
             needs_lease: self.needs_leases || !is_recorded,
+            routing,
+            min_interval_millis: min_interval.as_millis().try_into().unwrap_or(u64::MAX),
         })
     }
 
@@ -100,5 +117,36 @@ impl NodeHeartbeats {
             snapshot: &snapshot,
         };
         table.respond(&request.method, &request.path, server)
+    }
+}
+
+fn decode_routing(routing: wire::NodeRouting) -> NodeRouting {
+    let mut busy_addresses = Vec::new();
+    for address in routing.busy_addresses {
+        match address.parse::<std::net::IpAddr>() {
+            Ok(address) => busy_addresses.push(address),
+            Err(error) => tracing::debug!(%error, "ignoring an invalid address in a heartbeat"),
+        }
+    }
+    NodeRouting {
+        revision: routing.revision,
+        includes_proxy: routing.includes_proxy,
+        busy_addresses,
+    }
+}
+
+fn encode_routing(routing: ClusterRouting) -> wire::ClusterRouting {
+    let busy_endpoints =
+        routing
+            .busy_endpoints
+            .into_iter()
+            .map(|(address, node)| wire::BusyEndpoint {
+                address: address.to_string(),
+                node,
+            });
+    wire::ClusterRouting {
+        revision: routing.revision,
+        slowest_node: routing.slowest_node,
+        busy_endpoints: busy_endpoints.collect(),
     }
 }

@@ -95,7 +95,7 @@ async fn run_kubelet(
     }
 
     let pod_limits = node.config.reserved.pod_limits(&node.machine, &limits)?;
-    let _heartbeats = heartbeat::start(&node.config, node.watchdog.clone(), node.acks.clone())
+    let _heartbeats = heartbeat::start(&node)
         .await
         .map_err(KubeletError::Heartbeat)?;
 

@@ -5,9 +5,8 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use api_typed::heartbeat::NodeUsage;
+use api_typed::heartbeat::{GatewayProgress, NodeUsage};
 use api_typed::observation::{FailedLookup, PolicyDrop};
 use cri::build::BuildPod;
 pub use cri::fence::{PodAccess, PodFence};
@@ -41,7 +40,7 @@ pub struct KubeletConfig {
     /// Directory of the node's state.
     pub data_dir: PathBuf,
     /// Existing file in `data_dir` that is opened for writing, but never changed, to detect a
-    /// failed disk. `None`: no check.
+    /// failed or hung disk. `None`: no check.
     pub disk_check_file: Option<PathBuf>,
     /// IP addresses of the node. The first one is the primary address.
     pub addresses: Vec<IpAddr>,
@@ -78,9 +77,11 @@ pub struct KubeletConfig {
     pub labels: BTreeMap<String, String>,
     /// Taints with which the node is registered.
     pub taints: Vec<Taint>,
-    /// Maximum time to wait until no proxy routes to a terminating pod, before its containers get
-    /// SIGTERM.
-    pub endpoint_drain_timeout: Duration,
+    /// Progress of the node's gateway, which each heartbeat carries.
+    pub gateway_progress: watch::Receiver<GatewayProgress>,
+    /// Highest resource version of EndpointSlices that the service proxy has in effect. `None` if
+    /// this process runs no proxy.
+    pub proxy_revision: Option<watch::Receiver<u64>>,
     /// Set when the node stops: the agent then stops all pods.
     pub stop: watch::Receiver<Option<NodeStopReason>>,
     /// Time that the pods have when the node stops.
@@ -185,7 +186,8 @@ impl KubeletConfig {
             memory_bytes: None,
             labels: BTreeMap::new(),
             taints: Vec::new(),
-            endpoint_drain_timeout: Duration::from_secs(2),
+            gateway_progress: watch::Sender::default().subscribe(),
+            proxy_revision: None,
             stop: watch::Sender::default().subscribe(),
             shutdown_grace_periods: ShutdownGracePeriods::default(),
             tunnels: watch::Sender::default().subscribe(),

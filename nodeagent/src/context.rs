@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 use api_typed::object::{Object as _, ObjectKey};
 use client::event_recorder::EventRecorder;
@@ -25,6 +26,7 @@ use volume_store::loop_volume::Freezer;
 
 use crate::certificate_manager::CertificateManager;
 use crate::config::KubeletConfig;
+use crate::confirmations::Confirmations;
 use crate::device_manager::DeviceManager;
 use crate::dra_manager::DraManager;
 use crate::kubelet_dir::KubeletDir;
@@ -65,6 +67,9 @@ pub(crate) struct KubeletContext {
     pub(crate) pressure: watch::Sender<BTreeSet<NodePressure>>,
     /// Description of the failure of the node's disk. `None` while it works.
     pub(crate) disk_failure: watch::Sender<Option<String>>,
+    /// Start of the check of the disk, while that check runs.
+    pub(crate) disk_check_started: watch::Sender<Option<Instant>>,
+    pub(crate) confirmations: Confirmations,
     /// Servers that acknowledge the heartbeats.
     pub(crate) acks: watch::Sender<Acks>,
     pub(crate) watchdog: Watchdog,
@@ -101,7 +106,6 @@ impl KubeletContext {
     ) -> Arc<Self> {
         let settings = Arc::new(NodeSettings {
             host_ips: config.addresses.clone(),
-            endpoint_drain_timeout: config.endpoint_drain_timeout,
         });
         let kubelet_dir = Arc::new(KubeletDir::new(&config));
         let objects = ReferencedObjects::new(&client, informers.disk_cache().cloned());
@@ -129,6 +133,8 @@ impl KubeletContext {
             pod_ips: Mutex::default(),
             pressure: watch::Sender::default(),
             disk_failure: watch::Sender::default(),
+            disk_check_started: watch::Sender::default(),
+            confirmations: Confirmations::default(),
             acks: watch::Sender::default(),
             watchdog: Watchdog::new(RELIST_THRESHOLD),
             pod_starts: Mutex::default(),

@@ -1,10 +1,10 @@
-//! Detects that the file system of the node's state has failed or has become read-only.
+//! Detects that the file system of the node's state has failed, has become read-only, or hangs.
 
 use std::fs::OpenOptions;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::libc::{EIO, EROFS, EUCLEAN};
 
@@ -13,7 +13,7 @@ use crate::context::KubeletContext;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps [`KubeletContext::disk_failure`] up to date. While the disk stalls, the previous result
-/// stays.
+/// stays, and the heartbeats report the age of [`KubeletContext::disk_check_started`].
 pub(crate) async fn run(node: Arc<KubeletContext>) {
     let Some(file) = node.config.disk_check_file.clone() else {
         return;
@@ -21,10 +21,15 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
 
     loop {
         let file = file.clone();
-        // Opening a file for writing changes nothing on the disk, but ext4 refuses it once the file
-        // system is shut down or read-only.
-        let open = move || OpenOptions::new().write(true).open(file).err();
-        let Ok(error) = tokio::task::spawn_blocking(open).await else {
+        let started = node.disk_check_started.clone();
+        // The thread takes the time itself, because waiting for a thread is no fault of the disk.
+        let timed_check = move || {
+            started.send_replace(Some(Instant::now()));
+            let outcome = check(&file);
+            started.send_replace(None);
+            outcome.err()
+        };
+        let Ok(error) = tokio::task::spawn_blocking(timed_check).await else {
             // The runtime is shutting down.
             return;
         };
@@ -41,6 +46,16 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
 
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Takes the path of a write, but changes nothing, so that an idle node does not wear its disk.
+fn check(path: &Path) -> io::Result<()> {
+    // ext4 refuses this once the file system is shut down or read-only.
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    // Even an empty write waits while the file system is frozen. `write_all` would skip it.
+    let _written = file.write(&[])?;
+    // This waits until the device has flushed its cache.
+    file.sync_data()
 }
 
 /// Returns the message for the Ready condition, if `error` means that the file system of `dir` has

@@ -1,49 +1,71 @@
 //! Endpoint drain: waits until no proxy routes to a terminating pod.
 //!
-//! Each proxy publishes the revision up to which it has applied EndpointSlices in an annotation of
-//! its node's Lease. A pod is drained when no slice lists it as ready, and all proxies have reached
-//! the revision of those slices.
+//! A pod is drained when no EndpointSlice offers it any more, the proxies and gateways of all nodes
+//! have reached the revision of those slices, and no gateway has a request to it in flight. Nodes
+//! report that in their heartbeats, and the servers pass it on in their acknowledgements (ADR 095).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api_typed::app::APP_LABEL;
-use api_typed::node::{SYNCED_REVISION_ANNOTATION, is_node_ready, publishes_synced_revisions};
 use api_typed::object::Object as _;
 use client::ListScope;
-use client::core::object::RestMapping;
-use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{self as core, Pod, Service};
+use client::core::event_correlator::EventType;
+use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
+use crate::confirmations::Unconfirmed;
 use crate::context::KubeletContext;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Bounds of the time between two checks, which grows with the duration of the drain.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns when the proxies of all ready nodes have removed the pod's endpoints, and the gateways
-/// have finished their requests to them, at the latest after `endpoint_drain_timeout`. Returns
-/// immediately if no Service selects the pod.
-///
-/// The proxies of a large cluster do not report their progress, so the pod waits for the whole
-/// timeout.
-pub(crate) async fn wait_for_proxies(node: &Arc<KubeletContext>, pod: &Pod) {
+/// Returns when the pod is drained, or immediately if no Service selects it. After `timeout`,
+/// records an event that names what is missing, and returns.
+pub(crate) async fn wait_for_proxies(node: &KubeletContext, pod: &Pod, timeout: Duration) {
     // A pod of an App always waits: the rollout that deletes it may just have changed the selector
     // of its Service, while proxies still route to the pod.
     if !has_service(node, pod) && pod.label(APP_LABEL).is_none() {
         return;
     }
 
-    let drained = async {
-        while !is_drained(node, pod) {
-            tokio::time::sleep(POLL_INTERVAL).await;
+    if let Err(missing) = drain(node, pod, timeout).await {
+        let seconds = timeout.as_secs();
+        let message = format!("Stopping the pod after {seconds}s, although {missing}");
+        node.recorder
+            .event(pod, EventType::Warning, "EndpointDrainTimeout", message);
+    }
+}
+
+async fn drain(node: &KubeletContext, pod: &Pod, timeout: Duration) -> Result<(), Unconfirmed> {
+    let started = Instant::now();
+    let pause = || {
+        let interval = (started.elapsed() / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+        tokio::time::sleep(interval)
+    };
+
+    // The revision is taken once, so that later changes of other endpoints do not prolong the wait.
+    let revision = loop {
+        match removal_revision(node, pod) {
+            Ok(revision) => break revision,
+            Err(missing) if started.elapsed() >= timeout => return Err(missing),
+            Err(_) => pause().await,
         }
     };
-    if tokio::time::timeout(node.config.endpoint_drain_timeout, drained)
-        .await
-        .is_err()
-    {
-        tracing::debug!("not all proxies confirmed the drain; stopping the pod anyway");
+
+    let addresses = api_typed::pod::addresses(pod);
+    let mut answers = node.confirmations.answers.subscribe();
+    node.confirmations.questions.send_replace(());
+    loop {
+        let outcome = answers.borrow_and_update().confirm(revision, &addresses);
+        if outcome.is_ok() || started.elapsed() >= timeout {
+            return outcome;
+        }
+        tokio::select! {
+            Ok(()) = answers.changed() => {}
+            () = pause() => node.confirmations.questions.send_replace(()),
+        }
     }
 }
 
@@ -65,63 +87,35 @@ fn has_service(node: &KubeletContext, pod: &Pod) -> bool {
     })
 }
 
-fn is_drained(node: &KubeletContext, pod: &Pod) -> bool {
-    let nodes = node.informers.get::<core::Node>(ListScope::peers());
-    if !nodes.is_synced() || !publishes_synced_revisions(nodes.store().len()) {
-        // Stop watching Leases, in case an earlier pod started that while the cluster was small.
-        node.informers.forget(&RestMapping::of::<Lease>());
-        return false;
-    }
-
+/// Returns a revision of the EndpointSlices at which they no longer offer the pod.
+fn removal_revision(node: &KubeletContext, pod: &Pod) -> Result<u64, Unconfirmed> {
+    // Slices that were restored from the disk have no revision.
     let slices = node.informers.get::<EndpointSlice>(ListScope::all());
-    let leases = node
-        .informers
-        .get::<Lease>(ListScope::namespace("kube-node-lease"));
-    if !(slices.is_synced() && leases.is_synced()) {
-        return false;
+    if !slices.is_synced() || slices.is_restored() {
+        return Err(Unconfirmed::NoServer);
     }
 
     let mut revision = 0;
     for slice in slices.store().in_namespace(pod.namespace()) {
-        if has_ready_endpoint(slice, pod) {
-            return false;
+        if offers(slice, pod) {
+            return Err(Unconfirmed::StillListed(slice.name().to_owned()));
         }
         revision = revision.max(slice.revision().unwrap_or(0));
     }
-
-    let leases = leases.store();
-    for peer in nodes.store().iter() {
-        // A node that publishes no revision has no proxy.
-        if is_node_ready(peer)
-            && let Some(lease) = leases.get_by_name("kube-node-lease", peer.name())
-            && synced_revision(lease).is_some_and(|synced| synced < revision)
-        {
-            return false;
-        }
-    }
-    true
+    Ok(revision)
 }
 
-fn has_ready_endpoint(slice: &EndpointSlice, pod: &Pod) -> bool {
+/// Whether a slice lists the pod as ready, and does not know yet that it terminates. With
+/// `publishNotReadyAddresses`, a pod stays ready until it is gone, so waiting would not help.
+fn offers(slice: &EndpointSlice, pod: &Pod) -> bool {
     slice.endpoints.iter().flatten().any(|endpoint| {
         let uid = endpoint
             .target_ref
             .as_ref()
             .and_then(|target| target.uid.as_deref());
-        let ready = endpoint
-            .conditions
-            .as_ref()
-            .and_then(|conditions| conditions.ready);
-        uid == Some(pod.uid()) && ready.unwrap_or(true)
+        let is_withdrawn = endpoint.conditions.as_ref().is_some_and(|conditions| {
+            conditions.ready == Some(false) || conditions.terminating == Some(true)
+        });
+        uid == Some(pod.uid()) && !is_withdrawn
     })
-}
-
-fn synced_revision(lease: &Lease) -> Option<u64> {
-    lease
-        .annotation(SYNCED_REVISION_ANNOTATION)?
-        .parse::<u64>()
-        .inspect_err(|error| {
-            tracing::debug!(node = lease.name(), %error, "ignoring an invalid synced revision");
-        })
-        .ok()
 }

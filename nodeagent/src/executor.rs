@@ -385,7 +385,7 @@ impl ActionExecutor for PodActionExecutor {
             PodAction::Probe { .. }
                 | PodAction::PatchStatus(_)
                 | PodAction::DeletePod { .. }
-                | PodAction::WaitForEndpointDrain
+                | PodAction::WaitForEndpointDrain { .. }
         );
 
         let run = async move {
@@ -523,8 +523,8 @@ async fn execute(
             let outcome = resize(node, pods, pod, &container, &id, admit_only).await;
             PodEvent::Resized { id, outcome }
         }
-        PodAction::WaitForEndpointDrain => {
-            endpoint_drain::wait_for_proxies(node, pod).await;
+        PodAction::WaitForEndpointDrain { timeout } => {
+            endpoint_drain::wait_for_proxies(node, pod, timeout).await;
             PodEvent::EndpointsDrained
         }
         PodAction::PatchStatus(body) => {

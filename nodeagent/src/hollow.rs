@@ -11,7 +11,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use api_typed::object::Object as _;
 use client::core::reflector::CacheChange;
@@ -129,7 +128,6 @@ async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionEx
     for (index, name) in names.into_iter().enumerate() {
         let node_settings = NodeSettings {
             host_ips: vec![node_ip(index)],
-            endpoint_drain_timeout: Duration::ZERO,
         };
         settings.insert(name, Arc::new(node_settings));
     }
@@ -331,7 +329,7 @@ impl ActionExecutor for HollowExecutor {
                 id,
                 outcome: Ok(()),
             },
-            PodAction::WaitForEndpointDrain => PodEvent::EndpointsDrained,
+            PodAction::WaitForEndpointDrain { .. } => PodEvent::EndpointsDrained,
             PodAction::PatchStatus(body) => {
                 return self.write(pod, PodWrite::Status(body.to_string()), events);
             }

@@ -4,6 +4,7 @@ pub mod agent;
 mod build_pod;
 mod certificate_manager;
 mod config;
+mod confirmations;
 mod container_file;
 mod container_log;
 mod context;

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-/// Maximum time without a successful relist of the runtime, as in the kubelet.
+/// Maximum time without a successful relist of the runtime, as in the kubelet. A runtime that hangs
+/// reports nothing, so only a time can show that. The time is long, because the pods are then
+/// replaced. A relist needs no disk: `disk_check` finds a hung disk, and much earlier.
 pub(crate) const RELIST_THRESHOLD: Duration = Duration::from_secs(180);
 
 /// Time of the last successful relist. While it is too old, the node sends no heartbeat, Lease

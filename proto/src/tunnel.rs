@@ -214,6 +214,15 @@ pub struct NodeHeartbeat {
     /// Nodes that have stopped answering the probes of this node.
     #[prost(string, repeated, tag = "2")]
     pub unreachable_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Unset if the agent is too old to report it.
+    #[prost(message, optional, tag = "3")]
+    pub routing: ::core::option::Option<NodeRouting>,
+    /// Whether a pod of the node waits for the removal of its endpoints.
+    #[prost(bool, tag = "4")]
+    pub is_draining: bool,
+    /// Time for which the check of the disk has been waiting.
+    #[prost(uint64, tag = "5")]
+    pub disk_wait_millis: u64,
 }
 /// CPU and memory that the whole node uses.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -224,7 +233,7 @@ pub struct NodeUsage {
     pub memory_bytes: u64,
 }
 /// Answer to one heartbeat.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatAck {
     /// Member id of the server.
     #[prost(uint64, tag = "1")]
@@ -235,6 +244,48 @@ pub struct HeartbeatAck {
     /// Whether the node must renew its Lease as if it sent no heartbeats.
     #[prost(bool, tag = "3")]
     pub needs_lease: bool,
+    /// Unset if the server cannot tell. Empty unless the heartbeat had `is_draining`.
+    #[prost(message, optional, tag = "4")]
+    pub routing: ::core::option::Option<ClusterRouting>,
+    /// Minimum time between two heartbeats. 0: the server wants no additional heartbeats.
+    #[prost(uint64, tag = "5")]
+    pub min_interval_millis: u64,
+}
+/// Endpoints that one node uses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeRouting {
+    /// Highest resource version of EndpointSlices that is in effect.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// Whether `revision` covers the service proxy, and not only the gateway.
+    #[prost(bool, tag = "2")]
+    pub includes_proxy: bool,
+    /// IP addresses of removed endpoints to which the gateway has requests in flight.
+    #[prost(string, repeated, tag = "3")]
+    pub busy_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Endpoints that the nodes of the cluster use.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterRouting {
+    /// Highest resource version of EndpointSlices that is in effect on all nodes.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// A node that has no higher revision.
+    #[prost(string, tag = "2")]
+    pub slowest_node: ::prost::alloc::string::String,
+    /// Removed endpoints with requests in flight.
+    #[prost(message, repeated, tag = "3")]
+    pub busy_endpoints: ::prost::alloc::vec::Vec<BusyEndpoint>,
+}
+/// Removed endpoint to which a gateway has requests in flight.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BusyEndpoint {
+    /// IP address of the endpoint.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// Node of the gateway.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod tunnel_client {

@@ -95,9 +95,8 @@ pub struct ProxyConfig {
     /// DNS servers for names outside the cluster. Can change at any time. `None`: no such name
     /// exists, not even in a stub domain.
     pub upstream: Option<tokio::sync::watch::Receiver<Vec<SocketAddr>>>,
-    /// Resource version of EndpointSlices that is in effect in the node's gateway; `u64::MAX` if
-    /// this process has none.
-    pub gateway_revision: tokio::sync::watch::Receiver<u64>,
+    /// Receives the highest resource version of EndpointSlices that the service rules have.
+    pub synced_revision: tokio::sync::watch::Sender<u64>,
     /// Addresses on which the node's gateway listens.
     pub gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
     /// Users of the gateway's ports. The first change says that they are known.
@@ -184,13 +183,6 @@ async fn run_proxy(
     })?;
 
     let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
-    let peers = informers.get::<Node>(ListScope::peers());
-    let synced_revision = sync_status::publish(
-        client,
-        config.node_name.clone(),
-        config.gateway_revision.clone(),
-        move || peers.store().len(),
-    );
     let host_addresses = hostnet::links::watch_addresses(config.netns.as_deref())
         .await
         .map_err(Error::Addresses)?;
@@ -229,7 +221,7 @@ async fn run_proxy(
         proxiers,
         ruleset_monitor,
         zone,
-        synced_revision,
+        synced_revision: config.synced_revision,
     };
     proxy.slices.add_index(BY_SERVICE, service_of);
 
@@ -665,7 +657,8 @@ struct ChangeTracker {
     pods: BTreeSet<ObjectKey>,
     /// Whether the users of the gateway's ports have changed.
     gateway_ports_changed: bool,
-    /// Highest resource version of Services and EndpointSlices received so far.
+    /// Highest resource version of the EndpointSlices received so far. Services do not count,
+    /// because their watch can be ahead.
     latest_revision: u64,
     trigger_times: TriggerTimes,
 }
@@ -674,7 +667,6 @@ impl ChangeTracker {
     fn add_service(&mut self, change: &CacheChange<Service>) {
         for service in affected_objects(change) {
             self.services.insert(service.key());
-            self.record_revision(service);
         }
     }
 
@@ -682,16 +674,12 @@ impl ChangeTracker {
         self.trigger_times.add(change);
         for slice in affected_objects(change) {
             self.services.extend(slice_key(slice));
-            self.record_revision(slice);
+            self.latest_revision = self.latest_revision.max(slice.revision().unwrap_or(0));
         }
     }
 
     fn add_pod(&mut self, change: &CacheChange<Pod>) {
         self.pods.extend(affected_objects(change).map(Object::key));
-    }
-
-    fn record_revision(&mut self, object: &impl Object) {
-        self.latest_revision = self.latest_revision.max(object.revision().unwrap_or(0));
     }
 }
 

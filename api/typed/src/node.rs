@@ -4,8 +4,16 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 
 use crate::condition::HasConditions as _;
 
-/// Annotation of a node's Lease: highest resource version of Services and EndpointSlices that its proxy and gateway have
-/// programmed.
+/// Condition of a Node whose agent runs, but whose disk hangs or whose proxy lags (ADR 095).
+pub const STALLED_CONDITION: &str = "Stalled";
+/// Reason of [`STALLED_CONDITION`] if the disk does not answer.
+pub const DISK_HANGS: &str = "DiskHangs";
+/// Reason of [`STALLED_CONDITION`] if the proxy or the gateway does not apply changes.
+pub const PROXY_LAGS: &str = "ProxyLags";
+/// Key of the taint that keeps new pods away from a node with [`STALLED_CONDITION`].
+pub const STALLED_TAINT: &str = "orlop.dev/stalled";
+/// Annotation of a node's Lease: highest resource version of EndpointSlices that its proxy has
+/// programmed. Only a proxy that cannot report in the node's heartbeats writes it.
 pub const SYNCED_REVISION_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";
 /// Label of the node that a server runs. A node cannot set it on itself.
 pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
@@ -15,15 +23,14 @@ pub const PROMOTION_ANNOTATION: &str = "orlop.dev/promote-to-server";
 /// `status.nodeInfo.containerRuntimeVersion` of a hollow node, which reports its pods as running but starts no containers.
 pub const HOLLOW_RUNTIME: &str = "hollow://1";
 
-/// Returns whether the nodes of a cluster of this size keep [`SYNCED_REVISION_ANNOTATION`] up to date. Each change of an
-/// endpoint then costs a write per node, and each of these writes an event per node (ADR 062).
-pub fn publishes_synced_revisions(nodes: usize) -> bool {
-    nodes <= 64
-}
-
 /// Returns whether a node is ready.
 pub fn is_node_ready(node: &Node) -> bool {
     node.true_condition("Ready").is_some()
+}
+
+/// Returns whether a taint follows from a condition of its node, and ends with that condition.
+pub fn is_condition_taint(key: &str) -> bool {
+    key.starts_with("node.kubernetes.io/") || key == STALLED_TAINT
 }
 
 /// Returns the taints of a node.

@@ -8,16 +8,20 @@
 //! The responses have the shapes of `api_typed::heartbeat`. They are encoded from the table without
 //! copying it.
 
+mod routing;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use api_typed::heartbeat::NodeStall;
 use http::{Method, StatusCode};
 use serde::Serialize;
 use store_core::Snapshot;
 
+pub use self::routing::{ClusterRouting, NodeRouting};
+use self::routing::{MAX_BUSY_ADDRESSES, Progress};
 use crate::authorizer::AuthzAttributes;
 use crate::response::{Response, errors};
 use crate::storage_keys;
@@ -41,7 +45,8 @@ const MIN_OUTAGE: Duration = Duration::from_secs(15);
 const BACKLOG_TIME: Duration = Duration::from_secs(1);
 /// Maximum age of a heartbeat that describes the present.
 const MAX_CURRENT_AGE: Duration = Duration::from_secs(3);
-/// Interval at which the heartbeats of deleted nodes are removed.
+/// Interval at which the heartbeats of deleted nodes are removed, and at which the newest
+/// EndpointSlice is looked up.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Content of a heartbeat.
@@ -51,6 +56,10 @@ pub struct Heartbeat {
     pub usage: Option<NodeUsage>,
     /// Nodes that have stopped answering the probes of the node.
     pub unreachable_nodes: Vec<String>,
+    /// Endpoints that the node uses. `None` if its agent is too old to report them.
+    pub routing: Option<NodeRouting>,
+    /// Time for which the check of the node's disk has been waiting.
+    pub disk_wait_millis: u64,
 }
 
 /// CPU and memory that a node uses.
@@ -80,11 +89,14 @@ pub struct HeartbeatTable {
     entries: BTreeMap<String, Entry>,
     clock: AvailabilityClock,
     pruned_at: Duration,
+    /// Highest resource version of the EndpointSlices at `pruned_at`.
+    newest_slice: u64,
 }
 
 #[derive(Debug)]
 struct Entry {
     heartbeat: Heartbeat,
+    progress: Progress,
     /// Arrival on the monotonic clock.
     received_at: Duration,
     /// Arrival on the [`AvailabilityClock`].
@@ -127,6 +139,8 @@ struct SilenceReport<'a> {
     uptime_millis: u128,
     silence_millis: BTreeMap<&'a str, u128>,
     unreachable_nodes: BTreeSet<&'a str>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    stalls: BTreeMap<&'a str, NodeStall>,
 }
 
 /// Whether [`HeartbeatTable::respond`] serves this path.
@@ -161,8 +175,13 @@ impl HeartbeatTable {
             .retain(|name| name.len() <= MAX_NAME_BYTES && name != node);
         heartbeat.unreachable_nodes.truncate(MAX_UNREACHABLE_NODES);
         heartbeat.unreachable_nodes.shrink_to_fit();
+        if let Some(routing) = &mut heartbeat.routing {
+            routing.busy_addresses.truncate(MAX_BUSY_ADDRESSES);
+            routing.busy_addresses.shrink_to_fit();
+        }
 
         let entry = Entry {
+            progress: self.progress(node, heartbeat.routing.as_ref(), server.snapshot),
             heartbeat,
             received_at: server.now,
             received_at_availability: self.clock.now,
@@ -219,11 +238,9 @@ impl HeartbeatTable {
             .entries
             .iter()
             .filter(|(_, entry)| entry.received_at_availability >= self.clock.up_since);
-        let recent_entries = self
-            .entries
-            .values()
-            .filter(|entry| entry.age(server.now) <= MAX_CURRENT_AGE);
-        let unreachable = recent_entries.flat_map(|entry| &entry.heartbeat.unreachable_nodes);
+        let stalls = since_outage
+            .clone()
+            .filter_map(|(node, entry)| Some((node.as_str(), entry.stall()?)));
 
         SilenceReport {
             has_quorum: server.has_quorum,
@@ -231,8 +248,19 @@ impl HeartbeatTable {
             silence_millis: since_outage
                 .map(|(node, entry)| (node.as_str(), millis_since(entry.received_at_availability)))
                 .collect(),
-            unreachable_nodes: unreachable.map(String::as_str).collect(),
+            unreachable_nodes: self.unreachable_nodes(server.now),
+            stalls: stalls.collect(),
         }
+    }
+
+    /// Returns the nodes that do not answer probes, according to current heartbeats.
+    fn unreachable_nodes(&self, now: Duration) -> BTreeSet<&str> {
+        self.entries
+            .values()
+            .filter(|entry| entry.age(now) <= MAX_CURRENT_AGE)
+            .flat_map(|entry| &entry.heartbeat.unreachable_nodes)
+            .map(String::as_str)
+            .collect()
     }
 
     fn advance(&mut self, server: ServerStatus<'_>) {
@@ -240,6 +268,7 @@ impl HeartbeatTable {
 
         if server.now.saturating_sub(self.pruned_at) >= PRUNE_INTERVAL {
             self.pruned_at = server.now;
+            self.newest_slice = routing::newest_slice(server.snapshot);
             // `record` has just checked the nodes with a current heartbeat.
             self.entries.retain(|node, entry| {
                 entry.age(server.now) <= MAX_CURRENT_AGE || node_exists(server.snapshot, node)

@@ -24,6 +24,7 @@ async fn heartbeat_is_acknowledged_and_served_to_readers_of_nodes() {
         let heartbeat = NodeHeartbeat {
             usage,
             unreachable_nodes: vec!["node-2".into()],
+            ..NodeHeartbeat::default()
         };
         let mut client = agent::connect(&cluster, node).await;
         let mut acks = client
@@ -36,7 +37,9 @@ async fn heartbeat_is_acknowledged_and_served_to_readers_of_nodes() {
             Some(HeartbeatAck {
                 server: 1,
                 servers: 1,
-                needs_lease
+                needs_lease,
+                routing: Some(proto::tunnel::ClusterRouting::default()),
+                min_interval_millis: 10,
             })
         );
     }

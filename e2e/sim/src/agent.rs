@@ -106,7 +106,6 @@ impl SimKubelet {
             cache: RefCell::default(),
             node_settings: Arc::new(NodeSettings {
                 host_ips: vec![address],
-                endpoint_drain_timeout: Duration::ZERO,
             }),
             name,
         })
@@ -390,7 +389,7 @@ impl SimKubelet {
             // These actions have no work in the simulation. Complete some of them immediately.
             PodAction::MountVolumes
             | PodAction::UnmountVolumes
-            | PodAction::WaitForEndpointDrain
+            | PodAction::WaitForEndpointDrain { .. }
                 if self.sim().chance(0.5) =>
             {
                 if let Some(event) = self.execute(target, action) {
@@ -504,7 +503,7 @@ impl SimKubelet {
                 id,
                 outcome: Ok(()),
             },
-            PodAction::WaitForEndpointDrain => PodEvent::EndpointsDrained,
+            PodAction::WaitForEndpointDrain { .. } => PodEvent::EndpointsDrained,
             PodAction::PatchStatus(_)
             | PodAction::DeletePod { .. }
             | PodAction::RecordEvent(_)

@@ -390,11 +390,7 @@ impl PodStateMachine {
                     sandbox.removed.complete(outcome.is_ok(), now);
                 }
             }
-            PodEvent::EndpointsDrained => {
-                if self.drain_until.is_some() {
-                    self.drain_until = Some(now);
-                }
-            }
+            PodEvent::EndpointsDrained => self.endpoints_drained(now),
             PodEvent::StatusPatched(outcome) => self.status_patched(outcome, now),
             PodEvent::Deleted(outcome) => self.delete.complete(outcome.is_ok(), now),
             PodEvent::NodeStopping { reason, grace } => self.node_stopping(reason, grace, now),

@@ -129,7 +129,6 @@ mod tests {
         };
         let settings = Arc::new(NodeSettings {
             host_ips: Vec::new(),
-            endpoint_drain_timeout: Duration::ZERO,
         });
         let machine = PodStateMachine::new(Arc::new(pod), settings, Timestamp::UNIX_EPOCH);
         let worker = FakeWorker {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::heartbeat::GatewayProgress;
 use api_typed::object::ObjectKey;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
@@ -99,7 +100,7 @@ impl NodeGateway {
     pub async fn run(
         self,
         informers: InformerFactory,
-        synced_revision: watch::Sender<u64>,
+        synced_revision: watch::Sender<GatewayProgress>,
         sockets: watch::Sender<proxy::GatewaySockets>,
         shutdown: CancellationToken,
     ) {
@@ -131,7 +132,7 @@ impl NodeGateway {
                 events.record(proxy::warning_event(source, "FailedListen", message));
             }
         };
-        let (configured, revisions) = watch::channel(*synced_revision.borrow());
+        let (configured, revisions) = watch::channel(synced_revision.borrow().revision);
         let publish =
             publish_synced_revisions(settings.state_dir.clone(), revisions, synced_revision);
         let follow = async {
@@ -177,12 +178,12 @@ impl NodeGateway {
 async fn publish_synced_revisions(
     state_dir: PathBuf,
     mut configured: watch::Receiver<u64>,
-    synced: watch::Sender<u64>,
+    synced: watch::Sender<GatewayProgress>,
 ) {
     while configured.changed().await.is_ok() {
         let revision = *configured.borrow_and_update();
         gateway::finish_requests(state_dir.clone()).await;
-        synced.send_replace(revision);
+        synced.send_modify(|progress| progress.revision = revision);
     }
 }
 

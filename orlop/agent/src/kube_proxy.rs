@@ -75,6 +75,8 @@ async fn run_proxy(arguments: ProxyArgs) -> Result<()> {
     let server = client.server_url();
     tracing::info!(target: "orlop::process", version, node = name, server, %metrics, "kube-proxy started");
     let config = config(name, &networks, arguments.node_ip, None, dns.upstream)?;
+    let revisions = config.synced_revision.subscribe();
+    proxy::sync_status::publish(client.clone(), config.node_name.clone(), revisions);
     Ok(proxy::run(
         config,
         client.clone(),
@@ -123,7 +125,7 @@ pub fn config(
         lookups: Default::default(),
         domain: networks.cluster_domain.clone(),
         upstream: (!networks.denies_egress()).then_some(upstream),
-        gateway_revision: watch::channel(u64::MAX).1,
+        synced_revision: watch::Sender::default(),
         gateway_sockets: watch::channel(None).1,
         gateway_ports: watch::Sender::default().subscribe(),
         lost_gateway_ports: watch::Sender::default(),

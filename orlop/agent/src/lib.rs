@@ -45,6 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api_typed::heartbeat::GatewayProgress;
 use clap::Args;
 use client::disk_cache::DiskCache;
 use client::{Client, InformerFactory};
@@ -392,7 +393,8 @@ impl NodeProcess {
             lookups,
             ..config
         };
-        let config = self.spawn_gateway(gateway, informers.clone(), config);
+        let (config, gateway_progress) = self.spawn_gateway(gateway, informers.clone(), config);
+        let proxy_revision = (!flags.disable_proxy).then(|| config.synced_revision.subscribe());
         let observer = NodeObserver::new(&config, !flags.disable_proxy, state_dir);
         if flags.disable_proxy {
             dns_sockets::release(cgroup_root);
@@ -408,6 +410,8 @@ impl NodeProcess {
         let mut config = kubelet_config(file, flags, overlay_addresses, tunnels)?;
         config.resolv_conf = dns.resolv_conf;
         config.unreachable_nodes = unreachable_nodes;
+        config.gateway_progress = gateway_progress;
+        config.proxy_revision = proxy_revision;
         config.server_clock_steps = clock_steps;
         config.network_observer = Some(Arc::new(observer));
         config.pod_fence = Some(self.runtime.network().fence());
@@ -530,25 +534,25 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Starts the gateway. Returns the configuration of the service proxy with the channels to it.
+    /// Starts the gateway. Returns the configuration of the service proxy with the channels to it,
+    /// and the progress of the gateway.
     fn spawn_gateway(
         &mut self,
         gateway: NodeGateway,
         informers: InformerFactory,
         config: proxy::ProxyConfig,
-    ) -> proxy::ProxyConfig {
-        let revision = watch::Sender::new(0);
+    ) -> (proxy::ProxyConfig, watch::Receiver<GatewayProgress>) {
+        let (progress, current_progress) = watch::channel(GatewayProgress::default());
         let sockets = watch::Sender::new(None);
         let config = proxy::ProxyConfig {
-            gateway_revision: revision.subscribe(),
             gateway_sockets: sockets.subscribe(),
             gateway_ports: gateway.ports.subscribe(),
             lost_gateway_ports: gateway.lost_ports.clone(),
             ..config
         };
         self.tasks
-            .spawn(gateway.run(informers, revision, sockets, self.shutdown.clone()));
-        config
+            .spawn(gateway.run(informers, progress, sockets, self.shutdown.clone()));
+        (config, current_progress)
     }
 
     fn spawn(

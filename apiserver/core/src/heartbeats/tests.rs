@@ -1,4 +1,4 @@
-//! Tests ages, silence, outages and limits of the heartbeat table.
+//! Tests ages, silence, outages, limits and revisions of the heartbeat table.
 
 use serde_json::{Value, json};
 
@@ -44,6 +44,39 @@ impl Server {
         }
     }
 
+    /// Returns a server whose newest EndpointSlice has the revision 4. The Lease of `b` has 2.
+    fn with_slice() -> Self {
+        let lease = r#"{"metadata": {"annotations": {"orlop.dev/proxy-synced-revision": "2"}}}"#;
+        let mut server = Self::new();
+        server.snapshot = Snapshot::for_tests([
+            ("/core/nodes/a", "{}"),
+            ("/core/nodes/b", "{}"),
+            ("/coordination.k8s.io/leases/kube-node-lease/b", lease),
+            ("/discovery.k8s.io/endpointslices/shop/web", "{}"),
+        ]);
+        server
+    }
+
+    /// Lets time pass in which these nodes report these revisions.
+    fn route(&mut self, seconds: u64, revisions: &[(&str, u64)]) {
+        for _ in 0..seconds {
+            self.now += Duration::from_secs(1);
+            for (node, revision) in revisions {
+                self.record(node, at_revision(*revision));
+            }
+        }
+    }
+
+    /// Returns the slowest node and its revision.
+    fn slowest(&self) -> String {
+        let routing = self.table.cluster_routing(ServerStatus {
+            now: self.now,
+            has_quorum: self.has_quorum,
+            snapshot: &self.snapshot,
+        });
+        format!("{} {}", routing.slowest_node, routing.revision)
+    }
+
     fn get(&mut self, path: &str) -> Value {
         let status = ServerStatus {
             now: self.now,
@@ -58,6 +91,18 @@ impl Server {
                 .to_bytes(),
         )
         .unwrap()
+    }
+}
+
+fn at_revision(revision: u64) -> Heartbeat {
+    let routing = NodeRouting {
+        revision,
+        includes_proxy: true,
+        busy_addresses: Vec::new(),
+    };
+    Heartbeat {
+        routing: Some(routing),
+        ..Heartbeat::default()
     }
 }
 
@@ -108,8 +153,8 @@ fn only_current_heartbeats_report_unreachable_nodes() {
     server.record(
         "a",
         Heartbeat {
-            usage: None,
             unreachable_nodes: vec!["a".into(), "b".into()],
+            ..Heartbeat::default()
         },
     );
     assert_eq!(server.get(SILENCE)["unreachableNodes"], json!(["b"]));
@@ -127,8 +172,8 @@ fn table_is_bounded_by_the_existing_nodes() {
     server.record(
         "a",
         Heartbeat {
-            usage: None,
             unreachable_nodes: names.collect(),
+            ..Heartbeat::default()
         },
     );
     let kept: Vec<String> = (0..MAX_UNREACHABLE_NODES)
@@ -138,4 +183,63 @@ fn table_is_bounded_by_the_existing_nodes() {
         server.get(HEARTBEATS)["items"],
         json!([{"node": "a", "ageMillis": 0, "unreachableNodes": kept}])
     );
+}
+
+#[test]
+fn silent_node_counts_until_it_is_lost() {
+    let mut server = Server::with_slice();
+    server.route(1, &[("a", 4), ("b", 3)]);
+    server.route(39, &[("a", 4)]);
+    assert_eq!(server.slowest(), "b 3");
+    server.route(1, &[("a", 4)]);
+    assert_eq!(server.slowest(), "a 4");
+}
+
+#[test]
+fn unreachable_node_counts_only_while_it_sends_heartbeats() {
+    let mut server = Server::with_slice();
+    server.route(1, &[("a", 4), ("b", 3)]);
+    for (seconds, expected) in [(1, "b 3"), (2, "a 4")] {
+        server.route(seconds, &[("a", 4)]);
+        let heartbeat = Heartbeat {
+            unreachable_nodes: vec!["b".into()],
+            ..at_revision(4)
+        };
+        server.record("a", heartbeat);
+        assert_eq!(server.slowest(), expected);
+    }
+}
+
+#[test]
+fn stuck_node_is_reported_and_counts_again_after_progress() {
+    let mut server = Server::with_slice();
+    server.route(12, &[("a", 4), ("b", 1)]);
+    let stalls = json!({"b": {"diskMillis": 0, "routingMillis": 10_000}});
+    assert_eq!(server.get(SILENCE)["stalls"], stalls);
+    assert_eq!(server.slowest(), "b 1");
+
+    server.route(30, &[("a", 4), ("b", 1)]);
+    assert_eq!(server.slowest(), "a 4");
+
+    server.route(1, &[("a", 4), ("b", 3)]);
+    assert_eq!(server.slowest(), "b 3");
+    assert_eq!(server.get(SILENCE)["stalls"], Value::Null);
+}
+
+#[test]
+fn older_agent_confirms_through_its_lease() {
+    let mut server = Server::with_slice();
+    server.run(15, &["a", "b"]);
+    assert_eq!(server.slowest(), "b 2");
+    assert_eq!(server.get(SILENCE)["stalls"], Value::Null);
+}
+
+#[test]
+fn restarted_server_waits_for_the_nodes_to_connect() {
+    let mut server = Server::with_slice();
+    server.table = HeartbeatTable::default();
+    server.route(1, &[("a", 4)]);
+    assert_eq!(server.slowest(), "b 0");
+    server.route(10, &[("a", 4)]);
+    assert_eq!(server.slowest(), "a 4");
 }

@@ -51,8 +51,8 @@ impl Acknowledgements {
 pub(super) async fn send_heartbeats(agent: Rc<SimKubelet>, acks: Rc<Acknowledgements>) {
     loop {
         let heartbeat = Heartbeat {
-            usage: None,
             unreachable_nodes: unreachable_nodes(&agent),
+            ..Heartbeat::default()
         };
         for server in agent.cluster.servers() {
             agent.in_process(send_heartbeat(

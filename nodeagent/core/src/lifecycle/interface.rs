@@ -25,8 +25,6 @@ use crate::probe_worker::{ProbeResult, ProbeType};
 pub struct NodeSettings {
     /// `status.hostIPs`, primary address first.
     pub host_ips: Vec<IpAddr>,
-    /// Maximum time to delay SIGTERM until no proxy routes to the pod any more.
-    pub endpoint_drain_timeout: Duration,
 }
 
 /// State of a pod on its node.
@@ -148,7 +146,8 @@ pub enum PodEvent {
         /// Whether the resources were changed.
         outcome: Result<(), ResizeError>,
     },
-    /// Result of [`PodAction::WaitForEndpointDrain`]: no proxy routes to the pod any more.
+    /// Result of [`PodAction::WaitForEndpointDrain`]: no proxy routes to the pod any more, or the
+    /// timeout is over.
     EndpointsDrained,
     /// Result of [`PodAction::PatchStatus`]: the new resource version of the pod.
     StatusPatched(Result<u64, StatusPatchError>),
@@ -282,7 +281,10 @@ pub enum PodAction {
         admit_only: bool,
     },
     /// Wait until no proxy routes to the pod any more.
-    WaitForEndpointDrain,
+    WaitForEndpointDrain {
+        /// Time after which the containers get the stop signal anyway.
+        timeout: Duration,
+    },
     /// Send this strategic merge patch for the pod's status. It includes the uid as a precondition.
     PatchStatus(Value),
     /// Delete the pod in the API with grace period 0, if it still has this uid.

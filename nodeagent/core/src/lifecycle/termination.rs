@@ -4,6 +4,9 @@
 //! pod's endpoints, and is killed at the *stop deadline*. The deadline can be shortened, but is
 //! never extended. When no container runs any more, the sandboxes are stopped, and volumes and
 //! devices are released to their drivers. Files are removed only if the pod is deleted or evicted.
+//!
+//! The drain may take as long as the grace period, and does not use it up: the deadline begins with
+//! room for both, and is shortened when the drain ends (ADR 095).
 
 use std::time::Duration;
 
@@ -27,6 +30,9 @@ use crate::{dra, saturating_time, volume};
 /// that no longer exists in the API get only this time.
 /// <https://kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle/#pod-termination-forced>
 const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// Maximum duration of the endpoint drain of a pod with a long grace period. The drain ends with a
+/// confirmation; this bound only keeps another node from holding the pod for hours.
+const MAX_DRAIN_TIME: Duration = Duration::from_secs(30);
 /// Delay before a failed stop of a container is retried.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Amount by which the stop deadline must be shortened for a stop in flight to be requested again.
@@ -98,7 +104,29 @@ impl PodStateMachine {
         }
     }
 
+    /// Starts the grace period of a pod that has waited for the proxies.
+    pub(super) fn endpoints_drained(&mut self, now: Timestamp) {
+        if self.drain_until.is_some() {
+            self.limit_stop_deadline(saturating_time::saturating_add(now, self.grace_period()));
+        }
+    }
+
+    /// Returns the time that the containers of a terminating pod have to stop.
+    fn grace_period(&self) -> Duration {
+        if self.removed_from_api {
+            MIN_GRACE_PERIOD
+        } else if self.is_deleted()
+            && let Some(seconds) = self.stop_grace
+        {
+            pod::seconds(seconds)
+        } else {
+            pod::termination_grace_period(&self.pod)
+        }
+    }
+
+    /// Shortens the deadline. This ends the drain, so that the containers get the remaining time.
     fn limit_stop_deadline(&mut self, latest: Timestamp) {
+        self.drain_until = None;
         self.stop_deadline = saturating_time::earliest(self.stop_deadline, Some(latest));
     }
 
@@ -253,13 +281,7 @@ impl PodStateMachine {
     fn begin_stop(&mut self, deleted: bool, now: Timestamp) {
         self.state = PodWorkerState::Terminating;
         self.stop_grace = self.pod.metadata.deletion_grace_period_seconds;
-        let grace = if self.removed_from_api {
-            MIN_GRACE_PERIOD
-        } else if deleted && let Some(seconds) = self.stop_grace {
-            pod::seconds(seconds)
-        } else {
-            pod::termination_grace_period(&self.pod)
-        };
+        let grace = self.grace_period();
         self.stop_deadline = Some(saturating_time::saturating_add(now, grace));
 
         // A ready pod may still receive requests, so its stop signal waits for the proxies.
@@ -267,10 +289,13 @@ impl PodStateMachine {
             .containers
             .iter()
             .any(|managed| managed.ready && managed.is_running());
-        let drain = self.settings.endpoint_drain_timeout.min(grace);
+        let drain = MAX_DRAIN_TIME.min(grace);
         if deleted && !self.removed_from_api && is_ready && !drain.is_zero() {
-            self.drain_until = Some(saturating_time::saturating_add(now, drain));
-            self.actions.push_back(PodAction::WaitForEndpointDrain);
+            let drain_until = saturating_time::saturating_add(now, drain);
+            self.drain_until = Some(drain_until);
+            self.stop_deadline = Some(saturating_time::saturating_add(drain_until, grace));
+            self.actions
+                .push_back(PodAction::WaitForEndpointDrain { timeout: drain });
         }
     }
 
@@ -376,7 +401,6 @@ impl PodStateMachine {
         }
         if let Some(until) = drain_until
             && now < until
-            && until <= deadline
         {
             self.wake_at(until);
             return;

@@ -1,6 +1,7 @@
 //! Tests the pod state machine in scripted situations and with random orders of events.
 
 mod clock_steps;
+mod endpoint_drain;
 mod eviction;
 mod logs;
 mod notices;
@@ -174,7 +175,7 @@ impl TestNode {
                 id,
                 outcome: self.resize_result.clone(),
             },
-            PodAction::WaitForEndpointDrain => PodEvent::EndpointsDrained,
+            PodAction::WaitForEndpointDrain { .. } => PodEvent::EndpointsDrained,
             PodAction::PatchStatus(body) => {
                 merge(&mut self.status, &body["status"]);
                 self.revision += 1;

@@ -6,8 +6,8 @@ use super::{KUBE_PROXY, alerts, binding, kube_system_role, user};
 
 /// Returns the objects, each with its kind.
 pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
-    // Each proxy publishes in its node's Lease the revision up to which it has applied
-    // EndpointSlices, so that agents can tell when a terminating pod is drained. This binding lets
+    // A standalone proxy publishes in its node's Lease the revision up to which it has applied
+    // EndpointSlices, so that servers can tell when a terminating pod is drained. This binding lets
     // proxies patch Leases, but only in `kube-node-lease`. It refers to the ClusterRole of the same
     // name, whose rules are `SYNCED_REVISION` in the parent module.
     let mut synced_revision = binding("system:orlop:proxy-synced-revision", &[user(KUBE_PROXY)]);

@@ -73,6 +73,7 @@ fn container_keeps_the_rest_of_its_grace_period() {
         json!({"name": "a", "image": "x", "lifecycle": {"preStop": {"sleep": {"seconds": 10}}}});
     for_each_step(&json!({"containers": [container]}), |node, set_clock| {
         node.delete(30);
+        node.handle(PodEvent::EndpointsDrained);
         set_clock(node);
         node.second += 10;
         node.settle();
