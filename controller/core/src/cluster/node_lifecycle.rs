@@ -4,6 +4,7 @@
 mod disruption;
 mod liveness;
 mod node_health;
+mod stalls;
 mod taints;
 #[cfg(test)]
 mod tests;
@@ -145,7 +146,9 @@ fn reconcile(
     }
 
     // Decide on the taints. The one that evicts pods is rate limited.
-    let mut desired = taints::desired_taints(node, ready, never_reported, is_unresponsive);
+    let is_avoided = tracker.stalls().is_avoided(node.name());
+    let mut desired =
+        taints::desired_taints(node, ready, never_reported, is_unresponsive, is_avoided);
     let previous_denial = tracker.withdraw_request(node.name());
     let is_failing = is_unresponsive || ready == "False";
     if let Some(denial) = limit_eviction(node, &mut desired.no_execute, is_failing, tracker)
@@ -159,6 +162,9 @@ fn reconcile(
     // Taints first, because their patch requires the unchanged resourceVersion.
     taints::sync(node, &desired, now, &mut plan);
     if is_unresponsive && let Some(write) = set_conditions_unknown(node, now) {
+        plan.push_parallel(vec![write]);
+    }
+    if let Some(write) = tracker.stalls().condition_write(node, now) {
         plan.push_parallel(vec![write]);
     }
     if reported == "False" || responsiveness == Responsiveness::Lost {

@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::disruption::NodeCounts;
 use super::liveness::{Liveness, Responsiveness, ServerView};
+use super::stalls::Stalls;
 use super::taints::eviction_taint;
 use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::settings::NodeLifecycleOptions;
@@ -46,6 +47,7 @@ pub struct NodeHealthTracker {
     /// Uptime of the server at the last report.
     uptime: Duration,
     nodes: BTreeMap<String, NodeRecord>,
+    stalls: Stalls,
     /// Counts in which late nodes are healthy.
     counts: NodeCounts,
     /// Counts in which late nodes are unhealthy. Nodes that fail together do not time out in the
@@ -172,6 +174,9 @@ impl NodeHealthTracker {
         self.is_assessed = true;
 
         let mut changed = self.assess(report);
+        if let Some(report) = report {
+            changed.extend(self.stalls.observe(report));
+        }
         let is_full_disruption = self.is_full_disruption();
         for record in self.nodes.values_mut() {
             let is_disrupted =
@@ -249,6 +254,11 @@ impl NodeHealthTracker {
             .get(name)
             .map(|record| record.responsiveness)
             .unwrap_or_default()
+    }
+
+    /// Returns the stalls of the nodes at the last poll.
+    pub fn stalls(&self) -> &Stalls {
+        &self.stalls
     }
 
     /// Records whether the node is ready. Returns whether it has just become unready.

@@ -2,7 +2,7 @@
 
 use api::component::taints::{NOT_READY, UNREACHABLE};
 use api_typed::condition::HasConditions as _;
-use api_typed::node::taints;
+use api_typed::node::{STALLED_TAINT, taints};
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -30,12 +30,14 @@ pub struct DesiredTaints {
 }
 
 /// Returns the desired taints. A node that has never reported its status keeps the not-ready taints
-/// from its registration.
+/// from its registration. `is_avoided` says whether the node needs the taint for a stall; with
+/// `None`, that taint stays as it is.
 pub fn desired_taints(
     node: &Node,
     ready: &str,
     never_reported: bool,
     is_unresponsive: bool,
+    is_avoided: Option<bool>,
 ) -> DesiredTaints {
     let not_ready_taint = match ready {
         "True" => None,
@@ -57,6 +59,10 @@ pub fn desired_taints(
     }
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
         no_schedule.push(UNSCHEDULABLE);
+    }
+    let was_avoided = taints(node).iter().any(|taint| taint.key == STALLED_TAINT);
+    if is_avoided.unwrap_or(was_avoided) {
+        no_schedule.push(STALLED_TAINT);
     }
 
     DesiredTaints {
@@ -119,6 +125,6 @@ pub fn sync(node: &Node, desired: &DesiredTaints, now: Timestamp, plan: &mut Pla
 }
 
 fn is_managed(key: &str) -> bool {
-    [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key)
+    [NOT_READY, UNREACHABLE, UNSCHEDULABLE, STALLED_TAINT].contains(&key)
         || PRESSURES.iter().any(|(_, managed)| *managed == key)
 }

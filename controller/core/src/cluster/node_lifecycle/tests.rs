@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::heartbeat::{HeartbeatReach, REACH_ANNOTATION, SilenceReport};
+use api_typed::heartbeat::{HeartbeatReach, NodeStall, REACH_ANNOTATION, SilenceReport};
 use serde_json::json;
 
 use super::NodeLifecycleController;
@@ -329,4 +329,33 @@ fn cordoned_node_is_tainted() {
         .patch("nodes", "a", json!({"spec": {"unschedulable": true}}));
     nodes.cluster.settle();
     assert_eq!(nodes.state("a"), "True unschedulable:NoSchedule");
+}
+
+#[test]
+fn stalled_node_is_tainted_unless_all_nodes_are_stalled() {
+    const AVOIDED: &str = "True orlop.dev/stalled:NoSchedule";
+    let mut nodes = Nodes::with_heartbeats("a b");
+    let mut check =
+        |name: &str, disk_millis, routing_millis, expected: [&str; 2], reason: Option<&str>| {
+            let stall = NodeStall {
+                disk_millis,
+                routing_millis,
+            };
+            nodes.report.stalls.insert(name.to_owned(), stall);
+            nodes.run(1, "a b");
+
+            assert_eq!([nodes.state("a"), nodes.state("b")], expected);
+            let node = nodes.cluster.get("nodes", name);
+            let mut conditions = node["status"]["conditions"].as_array().unwrap().iter();
+            let stalled = conditions.find(|condition| condition["type"] == "Stalled");
+            assert_eq!(
+                stalled.and_then(|stalled| stalled["reason"].as_str()),
+                reason
+            );
+        };
+
+    check("a", 9000, 9000, [HEALTHY, HEALTHY], None);
+    check("a", 10_000, 0, [AVOIDED, HEALTHY], Some("DiskHangs"));
+    check("b", 0, 10_000, [HEALTHY, HEALTHY], Some("ProxyLags"));
+    check("a", 0, 0, [HEALTHY, AVOIDED], Some("Progressing"));
 }

@@ -27,8 +27,6 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Assumed disk usage of a thinly provisioned volume. Only the primary knows the real usage. If the
 /// replica turns out not to fit, its node reports the lack of space.
 const THIN_BYTES: u64 = 1 << 30;
-/// Prefix of the taints for the conditions of a node.
-const CONDITION_TAINTS: &str = "node.kubernetes.io/";
 /// Advice for a move between nodes that cannot replicate.
 const WITHOUT_REPLICA: &str =
     "With the annotation orlop.dev/replicate=false, a claim is moved without a replica";
@@ -42,7 +40,7 @@ fn can_run(pod: &Pod, node: &Node) -> bool {
     let Some(spec) = &pod.spec else { return true };
     let mut permanent_taints = taints(node).iter().filter(|taint| {
         [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
-            && !taint.key.starts_with(CONDITION_TAINTS)
+            && !api_typed::node::is_condition_taint(&taint.key)
     });
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let tolerates_taints = permanent_taints.all(|node_taint| {
