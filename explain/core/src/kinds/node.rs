@@ -64,6 +64,7 @@ pub fn explain(cx: &Context<'_>, node: &Node) -> ExplainResult {
     let mut findings =
         Vec::from_iter(readiness(cx, node).map(|finding| files::with_stranded_data(cx, finding)));
     findings.extend(duplicate_machine(node));
+    findings.extend(agent::stall(cx, node));
     for (kind, verdict, message, advice) in PROBLEMS {
         if let Some(condition) = node.true_condition(kind) {
             let finding =

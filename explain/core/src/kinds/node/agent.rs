@@ -4,6 +4,7 @@
 use admin_types::keys::{ANNOTATION, KeyReport};
 use api_typed::condition::HasConditions as _;
 use api_typed::heartbeat::MAX_AGE_MILLIS;
+use api_typed::node::{DISK_HANGS, PROXY_LAGS, STALLED_CONDITION};
 use api_typed::object::Object as _;
 use explain_types::{Finding, Fix, ObjectId, Permission, Verdict, expiry};
 use jiff::SignedDuration;
@@ -67,6 +68,31 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
     };
     let more = [network, gateway(&node), certificate(cx, &node)];
     overlay_network::add(findings, more.into_iter().flatten().collect());
+}
+
+/// Returns the finding that the disk of a node hangs, or that its proxy lags.
+pub fn stall(cx: &Context<'_>, node: &Node) -> Option<Finding> {
+    let condition = node.true_condition(STALLED_CONDITION)?;
+    // The condition is not updated while the node is down.
+    if !is_running(cx, node) {
+        return None;
+    }
+
+    let (reason, message, advice) = if condition.reason.as_deref() == Some(DISK_HANGS) {
+        (
+            DISK_HANGS,
+            "has a disk that does not answer, so new pods avoid it",
+            "check the disk with the node's data directory, and the kernel log",
+        )
+    } else {
+        (
+            PROXY_LAGS,
+            "routes to outdated endpoints, so new pods avoid it",
+            "read the log of the node's agent, and check its connection to the servers",
+        )
+    };
+    let finding = Finding::broken(reason, ObjectId::of(node), message).field("status.conditions");
+    Some(finding.evidence(describe(condition)).advice(advice))
 }
 
 fn is_running(cx: &Context<'_>, node: &Node) -> bool {

@@ -4,6 +4,7 @@ use api::component::platform::ARCHITECTURES;
 use api::component::taints::PREFER_NO_SCHEDULE;
 use api_typed::local_volume::node_of;
 use api_typed::network_attachment::INTERFACE_LABEL;
+use api_typed::node::is_condition_taint;
 use api_typed::object::Object as _;
 use api_typed::shared_volume::{SERVER_LABEL, is_shared};
 use api_typed::size::human_size;
@@ -16,7 +17,7 @@ use scheduler_core::Reason;
 use scheduler_core::node::NodeInfo;
 use serde_json::json;
 
-use super::obstacle::{CONDITION_TAINTS, Obstacle, describe};
+use super::obstacle::{Obstacle, describe};
 use super::{Unschedulable, change, enumerate};
 use crate::kinds::volumes;
 use crate::near_match::closest;
@@ -43,7 +44,7 @@ impl Unschedulable<'_> {
             .iter()
             .filter(|taint| taint.effect != PREFER_NO_SCHEDULE && !class.tolerates(taint));
         let (of_conditions, deliberate): (Vec<_>, Vec<_>) =
-            taints.partition(|taint| taint.key.starts_with(CONDITION_TAINTS));
+            taints.partition(|taint| is_condition_taint(&taint.key));
         let mut findings = if of_conditions.is_empty() {
             Vec::new()
         } else {

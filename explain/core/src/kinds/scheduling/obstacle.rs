@@ -1,10 +1,8 @@
 //! Classes of the scheduler's reasons, and how far each keeps a pod from a node.
 
 use api::component::taints::UNREACHABLE;
+use api_typed::node::is_condition_taint;
 use scheduler_core::Reason;
-
-/// Prefix of the taints that follow the conditions of a node.
-pub(super) const CONDITION_TAINTS: &str = "node.kubernetes.io/";
 
 /// Class of a reason against a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,13 +51,7 @@ impl Obstacle {
         let subject = reason.subject.as_deref().unwrap_or_default();
         match rule.plugin {
             "NodeUnschedulable" => Self::Cordon,
-            "TaintToleration"
-                if subject
-                    .trim_start_matches('{')
-                    .starts_with(CONDITION_TAINTS) =>
-            {
-                Self::NodeCondition
-            }
+            "TaintToleration" if is_condition_taint(taint_key(subject)) => Self::NodeCondition,
             "TaintToleration" => Self::Taint,
             "NodeAffinity" => Self::Selector,
             "NodeRuntime" => Self::Runtime,
@@ -152,4 +144,10 @@ pub(super) fn describe(reason: &Reason, claims: &str) -> String {
         | Obstacle::Runtime
         | Obstacle::Other => reason.to_string().trim_start_matches("node(s) ").to_owned(),
     }
+}
+
+/// Returns the key of a taint that the scheduler has written as `{KEY: VALUE}`.
+fn taint_key(taint: &str) -> &str {
+    let taint = taint.trim_start_matches('{');
+    taint.split_once(':').map_or(taint, |(key, _)| key)
 }
