@@ -1,7 +1,5 @@
 """An administrator runs a dump in a service with `mem_limit`, and the dump exceeds the limit."""
 
-import pytest
-
 from lab.commands import CommandError
 from lab.guest import Guest
 from vm import project
@@ -9,10 +7,6 @@ from vm import project
 KILLED = 137
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="the runtime sets memory.oom.group also for the services of a Compose project",
-)
 def test_oom_of_exec(server: Guest) -> None:
     """Only the command is killed, as with Docker and on cgroup v1."""
     project.deploy(server, project.WEB_SITE + "    mem_limit: 32m\n")

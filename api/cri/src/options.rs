@@ -21,6 +21,8 @@ pub struct ProcessOptions {
     /// Keep the output for the first client that attaches, pass it on at that client's speed, and log stdout only if it
     /// is a TTY.
     pub foreground: bool,
+    /// Let the OOM killer kill one process, instead of all processes of the container.
+    pub single_process_oom_kill: bool,
 }
 
 /// Resource limit of setrlimit(2). `u64::MAX` means none.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use api_typed::annotations::DOCKER_DNS;
+use api_typed::app::SERVICE_LABEL;
 use api_typed::container_options::{ContainerOptions, signal_number};
 use api_typed::object::Object as _;
 use cri::{CgroupResources, ContainerConfig, ProcessOptions, Rlimit, VolumeSeed};
@@ -53,6 +54,12 @@ pub fn docker_dns(pod: &Pod, cluster_dns: &[IpAddr]) -> Result<Option<Ipv4Addr>,
     Err(DockerDnsError::NoIpv4)
 }
 
+/// Returns whether a pod was made from a Compose service. The pod of `compose run` lacks the label,
+/// and a pod in the host's network lacks the annotation.
+pub fn is_from_compose(pod: &Pod) -> bool {
+    pod.label(SERVICE_LABEL).is_some() || pod.annotation(DOCKER_DNS) == Some("true")
+}
+
 /// Adds the options to the configuration of a container. `hard_limit` returns a resource limit of
 /// the node by its name. Returns a message for each value that the node does not grant.
 pub fn apply(
@@ -88,6 +95,7 @@ pub fn apply(
         stop_signal: options.stop_signal.as_deref().and_then(signal_number),
         init: options.init,
         foreground: options.foreground,
+        single_process_oom_kill: config.process.single_process_oom_kill,
     };
 
     limit_resources(options, &mut config.resources);

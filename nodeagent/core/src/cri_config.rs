@@ -156,7 +156,10 @@ pub fn container_config(
         target_container: pod::ephemeral_target(pod, &spec.name).map(str::to_owned),
         resources: qos::container_resources(pod, spec, options.node_memory),
         security: options.security,
-        process: cri::ProcessOptions::default(),
+        process: cri::ProcessOptions {
+            single_process_oom_kill: crate::container_options::is_from_compose(pod),
+            ..cri::ProcessOptions::default()
+        },
         labels,
     }
 }

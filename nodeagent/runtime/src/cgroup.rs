@@ -231,7 +231,6 @@ impl CgroupManager {
         devices: Option<&[Device]>,
     ) -> Result<(), CgroupError> {
         self.create(path, resources)?;
-        self.kill_together(path);
         if let Some(devices) = devices {
             self.restrict_devices(path, devices)?;
         }

@@ -95,7 +95,7 @@ impl CgroupManager {
 
     /// Makes the OOM killer kill all processes of a container together, like the kubelet. Only
     /// cgroup v2 can do that.
-    pub(super) fn kill_together(&self, path: &str) {
+    pub(crate) fn kill_together(&self, path: &str) {
         if let (CgroupVersion::V2(_), Some(dir)) = (&self.version, self.dir_of("memory", path)) {
             // Fails only without a memory controller.
             let _ = tree::write(&dir.join("memory.oom.group"), "1");

@@ -307,6 +307,9 @@ impl EmbeddedRuntime {
         };
         self.cgroups
             .create_container(&record.cgroup_path, &config.resources, devices)?;
+        if !config.process.single_process_oom_kill {
+            self.cgroups.kill_together(&record.cgroup_path);
+        }
         if let Some(parent) = config.log_path.parent() {
             fs::create_dir_all(parent).map_err(internal("cannot create the log directory"))?;
         }

@@ -91,6 +91,7 @@ async fn process(fixture: &mut RuntimeFixture) -> Outcome {
             stop_signal: Some(libc::SIGUSR1),
             init: true,
             foreground: false,
+            single_process_oom_kill: false,
         };
         let (_, id) = start(
             node,
