@@ -1,15 +1,9 @@
 """The host has an AppArmor profile for /usr/bin/tcpdump. An image has a program at that path."""
 
-import pytest
-
 from lab.guest import Guest
 from vm import project
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="containers are unconfined, so the host's profiles attach to their programs by path",
-)
 def test_apparmor_of_host(server: Guest) -> None:
     """The host's profile does not apply in the container, as with Docker."""
     server.run("install", "-D", "/usr/bin/busybox", f"{project.FILES}/usr/bin/tcpdump")

@@ -130,6 +130,7 @@ impl KubeletContext {
             node_memory,
         };
         let mut config = cri_config::container_config(pod, spec, options);
+        self.warn_of_missing_app_armor(pod, spec);
         container_options::apply(self, pod, spec, &annotated_options, &mut config).await?;
         self.add_devices(pod, spec, sandbox, &mut config).await?;
         if let Some(visible_devices) = visible_devices {
@@ -257,6 +258,18 @@ impl KubeletContext {
             return name.to_string_lossy().into_owned();
         }
         network_files::uts_hostname(pod, &self.config.node_name, &self.config.cluster_domain)
+    }
+
+    /// Records an event if a container asks for an AppArmor profile that this host cannot apply.
+    fn warn_of_missing_app_armor(&self, pod: &Pod, container: &Container) {
+        if security_context::app_armor_type(pod, container) == Some("RuntimeDefault")
+            && let Some(obstacle) = self.runtime.app_armor_obstacle()
+        {
+            let name = &container.name;
+            let message = format!("Container {name} runs without an AppArmor profile: {obstacle}");
+            self.recorder
+                .event(pod, EventType::Warning, "AppArmorUnavailable", message);
+        }
     }
 
     /// Whether this is one of several nodes on one host. Pods with `hostNetwork` then get the name

@@ -297,6 +297,8 @@ pub struct SecurityContext {
     pub capabilities_drop: Vec<String>,
     /// System call filter.
     pub seccomp: SeccompMode,
+    /// Do not apply the runtime's AppArmor profile.
+    pub app_armor_unconfined: bool,
 }
 
 /// `seccompProfile`.
@@ -594,6 +596,8 @@ pub trait ContainerRuntime: Send + Sync {
     fn seed_volume(&self, seed: VolumeSeed) -> RuntimeFuture<'_, bool>;
     /// Returns the highest value that a container can get for a resource limit such as `nofile`. `None` if unknown.
     fn hard_rlimit(&self, name: &str) -> Option<u64>;
+    /// Returns why containers on this host get no AppArmor profile. `None` if they get a profile.
+    fn app_armor_obstacle(&self) -> Option<String>;
     /// Starts a created container.
     fn start_container<'a>(&'a self, id: &'a ContainerId) -> RuntimeFuture<'a, ()>;
     /// Sends the stop signal, waits up to `grace`, then kills the container.

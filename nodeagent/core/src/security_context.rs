@@ -84,12 +84,24 @@ pub fn effective_security_context(
         no_new_privileges: container_context.allow_privilege_escalation == Some(false),
         capabilities_add: without_cap_prefix(capabilities.add),
         capabilities_drop: without_cap_prefix(capabilities.drop),
+        app_armor_unconfined: app_armor_type(pod, container) == Some("Unconfined"),
         seccomp: if privileged && profile.is_none() {
             SeccompMode::Unconfined
         } else {
             seccomp(profile, profile_dir)?
         },
     })
+}
+
+/// Returns the `type` of the container's `appArmorProfile`, which defaults to the pod's profile.
+pub fn app_armor_type<'a>(pod: &'a Pod, container: &'a Container) -> Option<&'a str> {
+    if let Some(context) = &container.security_context
+        && let Some(profile) = &context.app_armor_profile
+    {
+        return Some(&profile.type_);
+    }
+    let context = pod::spec(pod).security_context.as_ref()?;
+    Some(&context.app_armor_profile.as_ref()?.type_)
 }
 
 /// Removes the optional prefix `CAP_` from the names of capabilities.

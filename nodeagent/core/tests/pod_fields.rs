@@ -174,6 +174,10 @@ fn supported_values_are_accepted() {
         None,
     );
     check(
+        json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}}),
+        None,
+    );
+    check(
         json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}}),
         None,
     );

@@ -466,6 +466,11 @@ impl ContainerRuntime for EmbeddedRuntime {
         self.seed_volume_inner(seed).boxed()
     }
 
+    fn app_armor_obstacle(&self) -> Option<String> {
+        let obstacle = crate::app_armor::find_parser().err()?;
+        Some(obstacle.to_string())
+    }
+
     fn hard_rlimit(&self, name: &str) -> Option<u64> {
         // Shims inherit the limits of this process.
         crate::shim::rlimits::hard_limit(name).ok()

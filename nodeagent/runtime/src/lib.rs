@@ -4,6 +4,7 @@
 //! no objects of the Kubernetes API. Images are in the crate [`image_store`], and the pod network
 //! is in [`pod_network`].
 
+pub mod app_armor;
 pub mod cgroup;
 mod embedded;
 pub mod shim;

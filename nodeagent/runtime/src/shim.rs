@@ -9,6 +9,7 @@
 //! They have no log subscriber either. An error reaches the agent as text, in a response or in the
 //! exit record; an ignored error has a comment that says what happens instead.
 
+mod app_armor;
 pub mod bundle;
 mod console;
 mod container_init;

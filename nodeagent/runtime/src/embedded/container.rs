@@ -231,6 +231,10 @@ impl EmbeddedRuntime {
             self.image_volumes(&dir, &mut config.mounts)?
         };
         process.seccomp = self.seccomp_filters(&config, &process, &id)?;
+        if !config.security.privileged && !config.security.app_armor_unconfined {
+            process.app_armor_profile = crate::app_armor::ensure_loaded()
+                .map_err(internal("cannot load the AppArmor profile"))?;
+        }
 
         let record = ContainerRecord {
             sandbox: sandbox.id.clone(),

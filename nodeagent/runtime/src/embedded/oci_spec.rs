@@ -230,6 +230,7 @@ pub fn process_spec(
         capabilities: capabilities(config)?,
         no_new_privileges: config.security.no_new_privileges,
         seccomp: Vec::new(),
+        app_armor_profile: None,
         tty: config.tty,
     })
 }

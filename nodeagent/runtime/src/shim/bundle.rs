@@ -188,6 +188,9 @@ pub struct ProcessSpec {
     pub no_new_privileges: bool,
     /// Compiled seccomp filters, installed in this order.
     pub seccomp: Vec<PathBuf>,
+    /// Name of a loaded AppArmor profile. `None` leaves the process unconfined.
+    #[serde(default)]
+    pub app_armor_profile: Option<String>,
     /// Whether the process gets a TTY.
     pub tty: bool,
 }

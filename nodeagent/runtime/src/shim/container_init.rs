@@ -7,7 +7,7 @@
 //! 1. Close all descriptors of the host, before any path of the container is used: `/proc/self/fd`
 //!    leads to them.
 //! 2. Read and create files, open the TTY, change the directory.
-//! 3. Set user, groups, capabilities and seccomp filters.
+//! 3. Set AppArmor profile, user, groups, capabilities and seccomp filters.
 //! 4. Only then fork into a PID namespace that other containers see, and exec at once.
 
 mod error;
@@ -17,12 +17,13 @@ use std::convert::Infallible;
 use std::ffi::{CString, OsStr, OsString, c_char};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path};
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
+use super::app_armor::ProfileChange;
 use super::bundle::{HostDev, ProcessSpec, Purpose};
 use super::fork::{self, Fork};
 use super::seccomp::{self, Call};
@@ -47,6 +48,8 @@ pub struct ContainerInit {
     pub workdir: Option<String>,
     /// Pipe for the error message if the program cannot be started. Closed by exec.
     pub error_pipe: RawFd,
+    /// The host's `/proc`, through which the process enters its AppArmor profile.
+    pub host_procfs: RawFd,
     /// If set, the program runs in a new child of this process's parent, and this pipe gets its
     /// pid. Needed to enter a PID namespace.
     pub pid_pipe: Option<RawFd>,
@@ -85,7 +88,9 @@ impl ContainerInit {
 
     /// Runs steps 1 to 3 of the module's description. Returns the environment of the program.
     fn prepare(&self, filters_after_fork: bool) -> Result<Vec<OsString>, InitError> {
+        let profile_change = self.open_profile_change()?;
         let needed_fds = [
+            profile_change.as_ref().map(AsRawFd::as_raw_fd),
             Some(self.error_pipe),
             self.pid_pipe,
             self.user_pipe,
@@ -155,6 +160,11 @@ impl ContainerInit {
             self.start_session()?;
         }
         rlimits::lower(&self.process.rlimits).map_err(InitError::step("set the ulimits"))?;
+        if let Some(change) = profile_change {
+            change
+                .apply()
+                .map_err(InitError::step("enter the AppArmor profile"))?;
+        }
         self.restrict(&user, filters_after_fork)?;
 
         if !is_entered {
@@ -172,6 +182,17 @@ impl ContainerInit {
             env.push(format!("HOME={}", user.home).into());
         }
         Ok(env)
+    }
+
+    fn open_profile_change(&self) -> Result<Option<ProfileChange>, InitError> {
+        let Some(profile) = &self.process.app_armor_profile else {
+            return Ok(None);
+        };
+        // SAFETY: the descriptor is open until `prepare` closes the inherited files.
+        let host_procfs = unsafe { BorrowedFd::borrow_raw(self.host_procfs) };
+        let change = ProfileChange::open(host_procfs, profile)
+            .map_err(InitError::step("prepare the AppArmor profile"))?;
+        Ok(Some(change))
     }
 
     /// Sets user, groups, capabilities and seccomp filters.

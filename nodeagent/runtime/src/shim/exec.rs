@@ -4,6 +4,7 @@
 //! of the container sees it. It sets everything that [`ContainerInit`] sets, and only then forks
 //! into the PID namespace.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::{Path, PathBuf};
@@ -67,6 +68,7 @@ pub fn exec(
         ContainerIo::open(exec.stdin, exec.tty).map_err(StartError::Exec)?;
     let (pid_read, pid_write) = syscalls::pipe().map_err(StartError::Exec)?;
     let (error_read, error_write) = syscalls::pipe().map_err(StartError::Exec)?;
+    let host_procfs = File::open("/proc").map_err(StartError::Exec)?;
 
     // SAFETY: a shim has one thread.
     let helper = match unsafe { fork::fork(false) }.map_err(StartError::Exec)? {
@@ -76,6 +78,7 @@ pub fn exec(
                 filters,
                 console_socket: process_io.console_socket.as_ref().map(AsRawFd::as_raw_fd),
                 error_pipe: error_write.as_raw_fd(),
+                host_procfs: host_procfs.as_raw_fd(),
                 pid_pipe: Some(pid_write.as_raw_fd()),
                 user_pipe: None,
                 root: None,

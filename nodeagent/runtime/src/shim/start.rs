@@ -196,6 +196,7 @@ pub fn start(
     let (pid_read, pid_write) = syscalls::pipe().map_err(io_error)?;
     let (error_read, error_write) = syscalls::pipe().map_err(io_error)?;
     let (user_read, user_write) = syscalls::pipe().map_err(io_error)?;
+    let host_procfs = File::open("/proc").map_err(io_error)?;
 
     // SAFETY: a shim has one thread.
     let helper = match unsafe { fork::fork(false) }.map_err(io_error)? {
@@ -205,6 +206,7 @@ pub fn start(
                 filters,
                 console_socket: process_io.console_socket.as_ref().map(AsRawFd::as_raw_fd),
                 error_pipe: error_write.as_raw_fd(),
+                host_procfs: host_procfs.as_raw_fd(),
                 pid_pipe: None,
                 user_pipe: Some(user_write.as_raw_fd()),
                 terminal_size: None,

@@ -299,6 +299,7 @@ impl RuntimeFixture {
                 capabilities_add: Vec::new(),
                 capabilities_drop: Vec::new(),
                 seccomp: SeccompMode::RuntimeDefault,
+                app_armor_unconfined: false,
             },
             process: ProcessOptions::default(),
             labels: BTreeMap::new(),

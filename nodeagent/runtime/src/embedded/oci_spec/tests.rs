@@ -36,6 +36,7 @@ pub(in crate::embedded) fn config() -> ContainerConfig {
             capabilities_add: Vec::new(),
             capabilities_drop: Vec::new(),
             seccomp: Default::default(),
+            app_armor_unconfined: false,
         },
         process: Default::default(),
         labels: BTreeMap::new(),
