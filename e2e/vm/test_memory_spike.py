@@ -1,7 +1,5 @@
 """A program of the host, such as an unattended upgrade, takes the free memory for 20 seconds."""
 
-import pytest
-
 from lab.guest import MEMORY_MIB, Guest
 from vm import project
 
@@ -20,10 +18,6 @@ for _ in range(20):
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="eviction ignores swap, and the taint for memory pressure then stays for five minutes",
-)
 def test_memory_spike(server: Guest) -> None:
     """On a host with unused swap, the site answers a minute after the spike, as with Docker."""
     project.deploy(server, project.WEB_SITE)

@@ -16,7 +16,6 @@ use cri::{AuthConfig, IdMapping, Mount, RuntimeError, SandboxId};
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
-use nodeagent_core::eviction::Signal;
 use nodeagent_core::{builds, pod};
 
 use crate::context::KubeletContext;
@@ -79,15 +78,15 @@ impl RunningBuildPod {
         let KubeletContext {
             config, runtime, ..
         } = self.node.as_ref();
-        let observed = machine::observe(config, runtime.available_memory());
-        let Some(memory) = observed.get(&Signal::MemoryAvailable) else {
+        // Builds cannot swap.
+        let Some(memory) = machine::memory(config, runtime.available_memory(), 0) else {
             return Err(RuntimeError::Internal(
                 "the free memory of the node is unknown".to_owned(),
             ));
         };
 
         let limit = runtime
-            .limit_builds(builds::spare_memory(*memory, &config.eviction.hard))
+            .limit_builds(builds::spare_memory(memory, &config.eviction.hard))
             .await?;
         self.shared_limit.store(limit, Ordering::Relaxed);
         Ok(())

@@ -21,7 +21,7 @@ use crate::{housekeeping, machine};
 /// Interval at which the resources of the node are observed. With the kubelet's 10 seconds, a fast
 /// writer fills the disk before it is noticed.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which the usage of pods is measured, while none is evicted.
+/// Interval at which the disk usage of pods is measured, while none is evicted.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum time to wait for the disk usage of one pod before the next pod is measured. Under disk
 /// pressure, a pod whose measurement times out counts as having the largest usage.
@@ -35,11 +35,20 @@ pub(crate) async fn relieve_pressure(manager: Arc<PodManager>) {
     let node = &manager.node;
     let mut tracker = PressureTracker::new(node.config.eviction.clone());
     let started_at = Instant::now();
+    let mut next_full_round = started_at;
 
     loop {
         let mut met = update_pressure(&manager, &mut tracker, started_at);
-        for threshold in &met {
-            record_threshold_met(node, threshold);
+
+        // While no eviction helps, a pod can begin to leak memory at any moment. Only the events
+        // and the costly work on the disk wait for the next full round.
+        let is_full_round = Instant::now() >= next_full_round;
+        if is_full_round {
+            for threshold in &met {
+                record_threshold_met(node, threshold);
+            }
+        } else {
+            met.retain(|threshold| threshold.signal.pressure() != NodePressure::Disk);
         }
 
         // Try to free disk space without an eviction first.
@@ -61,7 +70,10 @@ pub(crate) async fn relieve_pressure(manager: Arc<PodManager>) {
                 tokio::time::sleep(OBSERVATION_INTERVAL).await;
             }
         } else {
-            tokio::time::sleep(MEASUREMENT_INTERVAL).await;
+            if is_full_round {
+                next_full_round = Instant::now() + MEASUREMENT_INTERVAL;
+            }
+            tokio::time::sleep(OBSERVATION_INTERVAL).await;
         }
     }
 }

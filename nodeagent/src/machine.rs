@@ -5,7 +5,7 @@ use std::path::Path;
 
 use cri::NodeLimits;
 use k8s_openapi::api::core::v1::NodeSystemInfo;
-use nodeagent_core::eviction::{Observation, Signal};
+use nodeagent_core::eviction::{self, Observation, Signal};
 use nodeagent_core::node_status::MachineInfo;
 
 use crate::config::KubeletConfig;
@@ -112,7 +112,10 @@ pub(crate) fn observe(
     cgroup_headroom: Option<u64>,
 ) -> BTreeMap<Signal, Observation> {
     let observed = [
-        (Signal::MemoryAvailable, memory(config, cgroup_headroom)),
+        (
+            Signal::MemoryAvailable,
+            memory(config, cgroup_headroom, usable_swap()),
+        ),
         (Signal::NodeFsAvailable, disk(&config.data_dir)),
         (Signal::NodeFsInodesFree, inodes(&config.data_dir)),
         (Signal::PidAvailable, process_ids()),
@@ -123,9 +126,25 @@ pub(crate) fn observe(
         .collect()
 }
 
-fn memory(config: &KubeletConfig, cgroup_headroom: Option<u64>) -> Option<Observation> {
+/// Returns the bytes of the host's swap that count as available memory.
+fn usable_swap() -> u64 {
+    match meminfo("SwapFree:") {
+        None | Some(0) => 0,
+        Some(free) => {
+            eviction::usable_swap(free.unsigned_abs(), &read_trimmed("/proc/pressure/memory"))
+        }
+    }
+}
+
+/// Observes the memory. `swap` bytes add to the host's memory, but not to `cgroup_headroom`,
+/// because pods below a limit cannot swap.
+pub(crate) fn memory(
+    config: &KubeletConfig,
+    cgroup_headroom: Option<u64>,
+    swap: u64,
+) -> Option<Observation> {
     let capacity = config.memory_bytes.or_else(|| meminfo("MemTotal:"))?;
-    let available_on_host = meminfo("MemAvailable:")?.unsigned_abs();
+    let available_on_host = meminfo("MemAvailable:")?.unsigned_abs() + swap;
     Some(Observation {
         capacity: capacity.unsigned_abs(),
         available: available_on_host.min(cgroup_headroom.unwrap_or(u64::MAX)),

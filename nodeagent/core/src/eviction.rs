@@ -4,11 +4,13 @@
 //!
 //! A [`Signal`] is the available amount of a resource. Its threshold is *met* when less than the
 //! threshold is available. The node then evicts pods, and reports a [`NodePressure`] condition,
-//! which keeps new pods away. The condition outlasts the shortage by a transition period, so that
-//! it does not flap.
+//! which keeps new pods away. The resource *has room* when a quarter more than the threshold is
+//! available. The condition ends soon after that, because an evicted pod may have no other node.
+//! Closer to the threshold, the condition stays for a transition period, so that it does not flap.
 
 mod limits;
 mod rank;
+mod swap;
 #[cfg(test)]
 mod tests;
 mod thresholds;
@@ -24,6 +26,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 pub use self::limits::{exceeded_limit, has_limits};
 pub use self::rank::select_victim;
+pub use self::swap::usable_swap;
 pub use self::thresholds::{NodePressure, Signal, Thresholds, ThresholdsError};
 pub use self::usage::{ContainerUsage, DiskUsage, Observation, PodUsage};
 use crate::admission::AdmitRejection;
@@ -34,13 +37,16 @@ pub const REASON: &str = "Evicted";
 /// Time for which a node tries to relieve pressure by evicting builds, before it gets the
 /// condition.
 const BUILD_EVICTION_PERIOD: Duration = Duration::from_secs(60);
+/// Time for which a resource must have room before its condition ends. Nothing can confirm that a
+/// shortage will not return. Meanwhile, replacements of evicted pods go to other nodes if they can.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(10);
 
 /// Settings of eviction, as in the kubelet's configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EvictionConfig {
     /// Thresholds at which pods are evicted without their grace period (`evictionHard`).
     pub hard: Thresholds,
-    /// Time for which a condition stays after its threshold was last met
+    /// Maximum time for which a condition stays after its threshold was last met
     /// (`evictionPressureTransitionPeriod`).
     pub transition_period: Duration,
 }
@@ -72,6 +78,8 @@ pub struct MetThreshold {
 pub struct PressureTracker {
     config: EvictionConfig,
     last_met: BTreeMap<NodePressure, Duration>,
+    /// Last time at which a resource of each condition had no room.
+    last_without_room: BTreeMap<NodePressure, Duration>,
     /// Time since which each observation has met a threshold.
     met_since: Option<Duration>,
 }
@@ -93,6 +101,7 @@ impl PressureTracker {
         Self {
             config,
             last_met: BTreeMap::new(),
+            last_without_room: BTreeMap::new(),
             met_since: None,
         }
     }
@@ -100,8 +109,8 @@ impl PressureTracker {
     /// Records the current observations. Returns the met thresholds, in the order in which to
     /// reclaim their resources.
     ///
-    /// A condition keeps the pods of applications away for minutes. So while the node `has_builds`
-    /// to evict, the condition is held back for up to a minute.
+    /// A condition keeps the pods of applications away. So while the node `has_builds` to evict,
+    /// the condition is held back for up to a minute.
     pub fn observe(
         &mut self,
         observed: &BTreeMap<Signal, Observation>,
@@ -111,6 +120,9 @@ impl PressureTracker {
         let mut met = Vec::new();
         for (&signal, observation) in observed {
             let threshold = self.config.hard.amount(signal, observation.capacity);
+            if observation.available < threshold.saturating_add(threshold / 4) {
+                self.last_without_room.insert(signal.pressure(), now);
+            }
             if observation.available < threshold {
                 met.push(MetThreshold {
                     signal,
@@ -120,8 +132,12 @@ impl PressureTracker {
             }
         }
 
-        self.last_met
-            .retain(|_, at| now.saturating_sub(*at) < self.config.transition_period);
+        self.last_without_room
+            .retain(|_, at| now.saturating_sub(*at) < RECOVERY_PERIOD);
+        self.last_met.retain(|condition, at| {
+            self.last_without_room.contains_key(condition)
+                && now.saturating_sub(*at) < self.config.transition_period
+        });
 
         if met.is_empty() {
             self.met_since = None;

@@ -20,7 +20,7 @@ pub(super) async fn cgroups(node: &KubeletContext, pods: &[PodHandle]) -> Vec<Po
         .metrics()
         .await
         .inspect_err(|error| {
-            tracing::warn!(%error, "cannot measure pods; ranking them by requests and priority");
+            tracing::warn!(%error, "cannot measure pods; evicting only builds");
         })
         .unwrap_or_default();
     let metrics: BTreeMap<_, _> = metrics
@@ -34,7 +34,7 @@ pub(super) async fn cgroups(node: &KubeletContext, pods: &[PodHandle]) -> Vec<Po
         let mut usage = PodUsage::default();
         for status in machine.all_instances() {
             if let Some(sandbox) = metrics.get(status.sandbox.0.as_str()) {
-                usage.memory = sandbox.memory_working_set;
+                usage.memory = sandbox.memory_working_set + sandbox.memory_swap;
                 usage.processes = sandbox.threads;
             }
             if let Some(container) = metrics.get(status.id.0.as_str()) {
@@ -42,7 +42,7 @@ pub(super) async fn cgroups(node: &KubeletContext, pods: &[PodHandle]) -> Vec<Po
                     .containers
                     .entry(status.name.clone())
                     .or_default()
-                    .memory = container.memory_working_set;
+                    .memory = container.memory_working_set + container.memory_swap;
             }
         }
         usages.push(usage);

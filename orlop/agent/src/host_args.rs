@@ -54,7 +54,8 @@ pub struct HostArgs {
     #[arg(long, value_name = "THRESHOLDS")]
     #[serde(with = "As::<Option<DisplayFromStr>>")]
     eviction_hard: Option<Thresholds>,
-    /// Time for which a node keeps a pressure condition after the pressure has ended
+    /// Time for which a node keeps a pressure condition while the resource stays just above its
+    /// threshold
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
     eviction_pressure_transition_period: Duration,
     /// HTTPS port on which a node serves its metrics to Prometheus and metrics-server; 0: none

@@ -12,10 +12,22 @@ use super::{Eviction, MetThreshold};
 use crate::pod::is_build;
 use crate::{node_shutdown, pod, qos};
 
+/// Memory or disk space, in bytes, below which the eviction of a pod frees nothing of use.
+const NEGLIGIBLE_BYTES: u64 = 10 << 20;
+/// Number of inodes below which the eviction of a pod frees nothing of use.
+const NEGLIGIBLE_INODES: u64 = 100;
+/// Number of processes below which the eviction of a pod frees nothing of use.
+const NEGLIGIBLE_PROCESSES: u64 = 5;
+/// Memory, in bytes, that is worth evictions however much is still available.
+const SUBSTANTIAL_MEMORY: u64 = 100 << 20;
+
 /// Returns the index of the pod to evict, and the reason. Critical pods are never evicted.
 ///
 /// Builds come first, whatever they request and use. Then the order is the kubelet's: pods that use
 /// more than they request, then the lowest priority, then the largest usage above the request.
+///
+/// Pods are spared if their eviction would not help: each pod that uses almost nothing, and all
+/// pods while they together use little memory, and less than is still available.
 ///
 /// On a `shared_host`, the cause may be another node or another program. Only builds, and pods that
 /// use at least the amount of the threshold, are then considered; otherwise every node of the host
@@ -25,18 +37,43 @@ pub fn select_victim(
     met: MetThreshold,
     shared_host: bool,
 ) -> Option<(usize, Eviction)> {
+    let minimum = if shared_host {
+        met.threshold
+    } else {
+        minimum_usage(met)
+    };
     let candidates = pods.iter().enumerate().filter(|(_, (pod, usage))| {
-        !node_shutdown::is_critical(pod)
-            && (!shared_host || is_build(pod) || usage.amount(met.signal) >= met.threshold)
+        !node_shutdown::is_critical(pod) && (is_build(pod) || usage.amount(met.signal) >= minimum)
     });
-    let (index, (pod, usage)) =
-        candidates.min_by_key(|(_, (pod, usage))| rank(pod, usage, met.signal))?;
+    let (index, (pod, usage)) = candidates
+        .clone()
+        .min_by_key(|(_, (pod, usage))| rank(pod, usage, met.signal))?;
+
+    if met.signal == Signal::MemoryAvailable && !is_build(pod) {
+        let reclaimable: u64 = candidates.map(|(_, (_, usage))| usage.memory).sum();
+        if reclaimable < met.available.min(SUBSTANTIAL_MEMORY) {
+            return None;
+        }
+    }
 
     let eviction = Eviction {
         message: message(pod, usage, met),
         is_disruption: true,
     };
     Some((index, eviction))
+}
+
+/// Returns the usage from which the eviction of a pod helps.
+fn minimum_usage(met: MetThreshold) -> u64 {
+    // A pod can fill the disk with files that are not measured, such as deleted files that it keeps
+    // open. Unlike for memory, the kernel would never stop that pod.
+    let is_nearly_exhausted = met.available < met.threshold / 10;
+    match met.signal {
+        Signal::NodeFsAvailable | Signal::NodeFsInodesFree if is_nearly_exhausted => 0,
+        Signal::MemoryAvailable | Signal::NodeFsAvailable => NEGLIGIBLE_BYTES,
+        Signal::NodeFsInodesFree => NEGLIGIBLE_INODES,
+        Signal::PidAvailable => NEGLIGIBLE_PROCESSES,
+    }
 }
 
 /// Position of a pod in the order of eviction. The lowest rank is evicted first, and the fields are

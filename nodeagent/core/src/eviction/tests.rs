@@ -43,7 +43,7 @@ fn thresholds_have_the_syntax_of_the_kubelet() {
 }
 
 #[test]
-fn condition_stays_for_the_transition_period() {
+fn condition_stays_for_the_transition_period_or_until_there_is_room() {
     let mut tracker = PressureTracker::new(EvictionConfig::default());
     let mut observe = |available: u64, seconds: u64| {
         let observation = Observation {
@@ -63,10 +63,16 @@ fn condition_stays_for_the_transition_period() {
     };
     assert_eq!(observe(100, 0), (String::new(), 0));
     assert_eq!(observe(10, 1), ("memory ephemeral-storage".to_owned(), 2));
-    assert_eq!(observe(99, 100), ("memory".to_owned(), 2));
-    assert_eq!(observe(500, 300), (String::new(), 2));
-    assert_eq!(observe(500, 301), (String::new(), 1));
-    assert_eq!(observe(500, 400), (String::new(), 0));
+    assert_eq!(observe(60, 100), ("memory".to_owned(), 2));
+    assert_eq!(observe(60, 300), ("memory".to_owned(), 2));
+    assert_eq!(observe(60, 301), ("memory".to_owned(), 1));
+    assert_eq!(observe(120, 600), (String::new(), 1));
+    assert_eq!(observe(120, 601), (String::new(), 0));
+
+    // With room, the conditions end much earlier.
+    assert_eq!(observe(10, 700).1, 2);
+    assert_eq!(observe(125, 709), (String::new(), 2));
+    assert_eq!(observe(125, 710), (String::new(), 0));
 }
 
 #[test]
@@ -175,7 +181,7 @@ fn pods_are_ranked_as_by_the_kubelet() {
     ];
     assert_eq!(
         eviction_order(Signal::MemoryAvailable, false, &pods),
-        [3, 2, 1, 5, 0]
+        [3, 2, 1, 0]
     );
     assert_eq!(
         eviction_order(Signal::NodeFsAvailable, false, &pods),
@@ -196,6 +202,42 @@ fn pods_are_ranked_as_by_the_kubelet() {
 }
 
 #[test]
+fn pods_are_spared_if_their_eviction_would_not_help() {
+    let pod = pod(json!({"containers": [{"name": "a"}]}));
+    let victim = |signal, available: u64, usages: &[u64]| {
+        let mut pods = Vec::new();
+        for &used in usages {
+            let usage = PodUsage {
+                memory: used * MI,
+                managed_files: disk(used),
+                ..PodUsage::default()
+            };
+            pods.push((&pod, usage));
+        }
+        let met = MetThreshold {
+            signal,
+            threshold: 1000 * MI,
+            available: available * MI,
+        };
+        select_victim(&pods, met, false).map(|(index, _)| index)
+    };
+    assert_eq!(victim(Signal::MemoryAvailable, 0, &[1, 9]), None);
+    assert_eq!(victim(Signal::MemoryAvailable, 80, &[30, 40]), None);
+    assert_eq!(victim(Signal::MemoryAvailable, 60, &[30, 40]), Some(1));
+    assert_eq!(victim(Signal::MemoryAvailable, 900, &[1, 100]), Some(1));
+    assert_eq!(victim(Signal::NodeFsAvailable, 100, &[1, 9]), None);
+    assert_eq!(victim(Signal::NodeFsAvailable, 99, &[1, 9]), Some(1));
+}
+
+#[test]
+fn swap_counts_unless_the_host_thrashes() {
+    let pressure = |full: &str| format!("some avg10=99.00 avg60=99.00\nfull {full} total=1");
+    assert_eq!(usable_swap(MI, ""), MI);
+    assert_eq!(usable_swap(MI, &pressure("avg10=80.00 avg60=20.00")), MI);
+    assert_eq!(usable_swap(MI, &pressure("avg10=80.00 avg60=30.00")), 0);
+}
+
+#[test]
 fn message_names_the_containers_above_their_request() {
     let container = |name| json!({"name": name, "resources": {"requests": {"memory": "10Mi"}}});
     let pod = pod(json!({"containers": [container("a"), container("b")]}));
@@ -209,6 +251,7 @@ fn message_names_the_containers_above_their_request() {
         )
     };
     let usage = PodUsage {
+        memory: 21 * MI,
         containers: [used("a", MI), used("b", 20 * MI)].into(),
         ..PodUsage::default()
     };

@@ -26,7 +26,7 @@ pub struct DiskUsage {
 /// Resources that a pod uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodUsage {
-    /// Working set in bytes, including volumes in memory.
+    /// Working set and swap in bytes, including volumes in memory.
     pub memory: u64,
     /// Number of processes and threads.
     pub processes: u64,
@@ -41,7 +41,7 @@ pub struct PodUsage {
 /// Resources that a container uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ContainerUsage {
-    /// Working set in bytes.
+    /// Working set and swap in bytes.
     pub memory: u64,
     /// Writable layer and logs.
     pub disk: DiskUsage,
