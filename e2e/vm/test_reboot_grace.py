@@ -1,7 +1,5 @@
 """A database needs 30 seconds to save its data after SIGTERM, and has asked for 60."""
 
-import pytest
-
 from lab.guest import Guest
 from vm import project
 
@@ -28,10 +26,6 @@ volumes: {data: {}}
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="a graceful node shutdown gives each pod at most 20 s, whatever it declares",
-)
 def test_reboot_grace(server: Guest) -> None:
     """A service gets its `stop_grace_period` in a clean reboot."""
     project.deploy(server, DATABASE)

@@ -1,6 +1,6 @@
 //! Stops all pods of a node, when its host shuts down or its local cluster stops.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cri::ContainerState;
 use nodeagent_core::lifecycle::{NodeStopReason, PodEvent, PodStateMachine};
@@ -12,8 +12,12 @@ use crate::node_status;
 use crate::pod_manager::PodManager;
 use crate::pod_worker::PodHandle;
 
-/// How often the agent checks whether the pods have stopped.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// First interval at which the agent checks whether the pods have stopped. It then doubles.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Longest interval between such checks.
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum time that a runtime or a volume driver can delay the shutdown by not answering.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Additional time for a group of pods. The last containers are killed at the end of the grace
 /// period.
 const KILL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,20 +32,15 @@ impl PodManager {
         let workers: Vec<PodHandle> = self.workers().values().cloned().collect();
         let periods = self.node.config.shutdown_grace_periods;
 
-        let stop_orphans = self.stop_orphans(periods.total.saturating_sub(periods.critical));
+        let started_at = Instant::now();
+        let stop_orphans = self.stop_orphans(periods.total);
         let stop_pods = async {
-            for (grace, group) in shutdown_groups(
-                workers.clone(),
-                |worker| shutdown_priority(&worker.pod()),
-                periods,
-            ) {
-                for worker in &group {
-                    worker.send(PodEvent::NodeStopping { reason, grace });
-                }
-                let stopped = || group.iter().all(|worker| is_done(&worker.state_machine()));
-                if !wait_until(stopped, grace + KILL_TIMEOUT).await {
-                    tracing::warn!("some pods did not stop within their grace period");
-                }
+            let priority = |worker: &PodHandle| shutdown_priority(&worker.pod());
+            for (deadline, group) in shutdown_groups(workers.clone(), priority, periods) {
+                // An earlier group that overran does not shorten the reserved time.
+                let remaining = deadline.saturating_sub(started_at.elapsed());
+                let limit = remaining.max(periods.critical.min(deadline));
+                stop_group(&group, reason, limit).await;
             }
         };
 
@@ -68,9 +67,9 @@ impl PodManager {
 
     /// Stops the containers of pods that the agent does not know, because it has not reached an API
     /// server yet.
-    async fn stop_orphans(&self, grace: Duration) {
+    async fn stop_orphans(&self, limit: Duration) {
         let listed = tokio::time::timeout(
-            grace,
+            limit.min(ANSWER_TIMEOUT),
             retry_until_listed(|| self.node.runtime.list_containers()),
         )
         .await;
@@ -86,6 +85,7 @@ impl PodManager {
             let uid = container.labels.get(pod::LABEL_POD_UID);
             let is_orphan = uid.is_some_and(|uid| !self.workers().contains_key(uid));
             if is_orphan && matches!(container.state, ContainerState::Running { .. }) {
+                let grace = pod::labelled_grace_period(container).min(limit);
                 stops.push(self.node.runtime.stop_container(&container.id, grace));
             }
         }
@@ -98,6 +98,32 @@ impl PodManager {
     }
 }
 
+/// Stops pods at the same time, each with its own grace period up to `limit`, and waits for them.
+async fn stop_group(group: &[PodHandle], reason: NodeStopReason, limit: Duration) {
+    let mut longest = Duration::ZERO;
+    for worker in group {
+        let pod = worker.pod();
+        let declared = pod::termination_grace_period(&pod);
+        if declared > limit + Duration::from_secs(1) {
+            tracing::warn!(
+                pod = %pod::full_name(&pod),
+                "the pod gets only {limit:.0?} of its grace period; raise --shutdown-grace-period"
+            );
+        }
+        longest = longest.max(declared);
+        worker.send(PodEvent::NodeStopping {
+            reason,
+            grace: limit,
+        });
+    }
+
+    let timeout = limit.min(longest.saturating_add(ANSWER_TIMEOUT)) + KILL_TIMEOUT;
+    let stopped = || group.iter().all(|worker| is_done(&worker.state_machine()));
+    if !wait_until(stopped, timeout).await {
+        tracing::warn!("some pods did not stop within their grace period");
+    }
+}
+
 /// Returns whether a pod has stopped and released its volumes. The release needs the pods of the
 /// volume drivers, so the next group must wait for it.
 fn is_done(pod: &PodStateMachine) -> bool {
@@ -107,8 +133,10 @@ fn is_done(pod: &PodStateMachine) -> bool {
 /// Waits until a condition is true. Returns `false` after the timeout.
 async fn wait_until(condition: impl Fn() -> bool, timeout: Duration) -> bool {
     let wait = async {
+        let mut interval = MIN_POLL_INTERVAL;
         while !condition() {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(interval).await;
+            interval = MAX_POLL_INTERVAL.min(interval * 2);
         }
     };
     tokio::time::timeout(timeout, wait).await.is_ok()

@@ -133,6 +133,10 @@ pub fn container_config(
     let mut labels = labels(pod);
     labels.insert(pod::LABEL_CONTAINER_NAME.to_owned(), spec.name.clone());
     labels.insert(
+        pod::LABEL_GRACE_PERIOD.to_owned(),
+        pod::termination_grace_period(pod).as_secs().to_string(),
+    );
+    labels.insert(
         pod::LABEL_IMAGE.to_owned(),
         spec.image.clone().unwrap_or_default(),
     );

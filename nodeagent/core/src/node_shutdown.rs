@@ -23,14 +23,15 @@ pub struct ShutdownGracePeriods {
 impl Default for ShutdownGracePeriods {
     fn default() -> Self {
         Self {
-            total: Duration::from_secs(30),
+            total: Duration::from_secs(300),
             critical: Duration::from_secs(10),
         }
     }
 }
 
 /// Divides pods into groups that are stopped one after the other: regular pods, then critical ones.
-/// Each group has the maximum time for its pods. Groups without pods are left out.
+/// Each group has the time since the start of the shutdown at which its pods are killed, so
+/// critical pods also get the time that regular pods leave. Groups without pods are left out.
 pub fn shutdown_groups<T>(
     pods: Vec<T>,
     priority: impl Fn(&T) -> i32,
@@ -39,9 +40,14 @@ pub fn shutdown_groups<T>(
     let (critical, regular): (Vec<T>, Vec<T>) = pods
         .into_iter()
         .partition(|pod| priority(pod) >= SYSTEM_CRITICAL_PRIORITY);
+    let reserved = if critical.is_empty() {
+        Duration::ZERO
+    } else {
+        periods.critical
+    };
     let groups = [
-        (periods.total.saturating_sub(periods.critical), regular),
-        (periods.critical.min(periods.total), critical),
+        (periods.total.saturating_sub(reserved), regular),
+        (periods.total, critical),
     ];
     groups
         .into_iter()
@@ -116,15 +122,15 @@ mod tests {
             &[node_critical, 0, 1000],
             30,
             10,
-            &[(20, &[0, 1000]), (10, &[node_critical])],
+            &[(20, &[0, 1000]), (30, &[node_critical])],
         );
         check(
             &[SYSTEM_CRITICAL_PRIORITY],
             30,
             10,
-            &[(10, &[SYSTEM_CRITICAL_PRIORITY])],
+            &[(30, &[SYSTEM_CRITICAL_PRIORITY])],
         );
-        check(&[0], 5, 10, &[(0, &[0])]);
+        check(&[0], 5, 10, &[(5, &[0])]);
         check(&[], 30, 10, &[]);
     }
 }

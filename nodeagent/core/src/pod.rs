@@ -26,6 +26,8 @@ pub const LABEL_POD_UID: &str = "io.kubernetes.pod.uid";
 pub const LABEL_CONTAINER_NAME: &str = "io.kubernetes.container.name";
 /// Label of a container with the image name from the pod spec.
 pub const LABEL_IMAGE: &str = "orlop.dev/image";
+/// Label of a container with the grace period of its pod, in seconds.
+pub const LABEL_GRACE_PERIOD: &str = "io.kubernetes.pod.terminationGracePeriod";
 
 /// Restart policy of a pod or container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
@@ -202,6 +204,16 @@ fn parse_policy(text: Option<&str>) -> Option<RestartPolicy> {
 pub fn termination_grace_period(pod: &Pod) -> Duration {
     let grace = spec(pod).termination_grace_period_seconds;
     seconds(grace.unwrap_or(DEFAULT_GRACE_PERIOD_SECONDS))
+}
+
+/// Returns the grace period of a container whose pod is unknown. Containers that an earlier release
+/// created have no label, and get the default.
+pub fn labelled_grace_period(container: &cri::ContainerStatus) -> Duration {
+    let label = container.labels.get(LABEL_GRACE_PERIOD);
+    match label.map(|text| text.parse()) {
+        Some(Ok(grace)) => seconds(grace),
+        _ => seconds(DEFAULT_GRACE_PERIOD_SECONDS),
+    }
 }
 
 /// Returns whether the pod uses the node's network namespace.

@@ -27,8 +27,8 @@ pub struct HostArgs {
     /// File with the DNS settings for pods with `dnsPolicy: Default`. Default: the host's resolver configuration
     #[arg(long, value_name = "FILE", value_parser = OsStringValueParser::new())]
     pub resolv_conf: Option<OsString>,
-    /// Time for all pods to stop when the host shuts down or the local cluster stops
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30s")]
+    /// Maximum time for all pods to stop when the host shuts down or the local cluster stops
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
     shutdown_grace_period: Duration,
     /// Part of --shutdown-grace-period that is reserved for critical pods, which stop last
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
@@ -246,7 +246,7 @@ mod tests {
         let periods = parse("--shutdown-grace-period-critical-pods=3s").shutdown_grace_periods();
         assert_eq!(
             (periods.total.as_secs(), periods.critical.as_secs()),
-            (30, 3)
+            (300, 3)
         );
         assert_eq!(parse("--kubelet-port=10255").kubelet_port(), Some(10255));
         assert_eq!(parse("--kubelet-port=0").kubelet_port(), None);

@@ -34,6 +34,7 @@ pub mod reset;
 pub mod server_agent;
 mod server_list;
 pub mod stop;
+mod stop_timeout;
 mod upgrades;
 pub mod wireguard_process;
 
@@ -207,6 +208,8 @@ async fn serve(
                     host_networks::check_for_new_node(&file.networks).await?;
                 }
                 config::oom_score::lower_or_warn();
+                let grace_period = flags.host.shutdown_grace_periods().total;
+                tokio::spawn(stop_timeout::extend(grace_period));
             }
             let mut node =
                 NodeProcess::open(&file, informers.disk_cache().cloned(), shutdown).await?;
