@@ -4,3 +4,5 @@ pub mod ext4;
 mod loop_device;
 pub mod loop_volume;
 pub mod nfs;
+
+pub use loop_device::probe_loop_devices;

@@ -63,6 +63,21 @@ pub(crate) struct LoopDevice {
     file: File,
 }
 
+/// Checks that a free loop device can be opened.
+///
+/// # Errors
+/// If the kernel has no loop devices, or a container hides them.
+pub fn probe_loop_devices() -> io::Result<()> {
+    let control = File::open("/dev/loop-control")?;
+    // SAFETY: the request has no argument.
+    let number = unsafe { ioctl::get_free(control.as_raw_fd()) }?;
+    match File::open(format!("/dev/loop{number}")) {
+        // Another process has used the device meanwhile, and is detaching it.
+        Err(error) if error.raw_os_error() == Some(Errno::ENXIO as i32) => Ok(()),
+        opened => opened.map(drop),
+    }
+}
+
 // === impl LoopDevice ===
 
 impl LoopDevice {

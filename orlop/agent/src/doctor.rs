@@ -3,6 +3,7 @@
 
 mod advice;
 mod cgroups;
+mod features;
 mod network;
 mod overlay;
 pub mod probe_process;
@@ -73,12 +74,18 @@ const CAPABILITIES: [(u32, &str); 9] = [
 
 /// Runs `orlop doctor`.
 pub fn run(arguments: &DoctorArgs) -> ExitCode {
+    let host = HostKind::detect();
+    let mut checks = check_host(&arguments.data_dir);
+    if privileges(host).is_ok() {
+        checks.extend(features::check(host));
+    }
+
     let mut healthy = true;
     for HostCheck {
         name,
         required,
         result,
-    } in check_host(&arguments.data_dir)
+    } in checks
     {
         match result {
             Ok(found) => println!("ok    {name}: {found}"),

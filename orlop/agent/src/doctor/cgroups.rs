@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use cri::CgroupResources;
 use nix::sched::CloneFlags;
-use runtime::cgroup::{CgroupManager, CgroupProbe};
+use runtime::cgroup::CgroupManager;
 
 use super::advice::HostKind;
 use super::probe_process::{self, ProbeReport};
@@ -55,24 +55,11 @@ fn run_limited_process(host: HostKind) -> Result<(String, ProbeReport), Problem>
     }
     let report = result?;
     removed?;
-    Ok((describe_limits(&limits), report))
+    Ok((format!("{} with a device filter", limits.version), report))
 }
 
 fn failed(host: HostKind, action: &str, error: &dyn std::fmt::Display) -> Problem {
     Problem::new(format!("cannot {action} ({error})"), host.fix_cgroups())
-}
-
-/// A missing controller is no problem for the node, only for containers that ask for its limit.
-fn describe_limits(probe: &CgroupProbe) -> String {
-    let version = probe.version;
-    if probe.missing.is_empty() {
-        return format!("{version} with limits for cpu, memory and pids, and a device filter");
-    }
-    let missing: Vec<String> = probe.missing.iter().map(ToString::to_string).collect();
-    format!(
-        "{version}, but some limits are not available, and containers that ask for them are refused: {}",
-        missing.join("; ")
-    )
 }
 
 /// Starts the probe process, moves it to a cgroup, and lets it run.
@@ -104,26 +91,4 @@ fn run_probe_process(cgroup: &[impl AsRef<Path>]) -> io::Result<ProbeReport> {
     process.wait()?;
     finished?;
     serde_json::from_str(&output).map_err(|_| io::Error::other("the process was killed"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use runtime::cgroup::CgroupError;
-
-    #[test]
-    fn missing_controllers_are_listed() {
-        let missing = CgroupError::MissingController {
-            limit: "memory limit",
-            controller: "memory",
-        };
-        let text = describe_limits(&CgroupProbe {
-            version: "v2",
-            missing: vec![missing],
-        });
-        assert!(
-            text.contains("refused: cannot set the memory limit"),
-            "{text}"
-        );
-    }
 }
