@@ -27,6 +27,8 @@ ROLES = {
     "agent": r"orlop\S* (agent|internal server-agent) ",
     "gateway": r"orlop\S* internal gateway",
     "wireguard": r"orlop\S* internal wireguard",
+    "dns": r"orlop\S* internal dns-sockets",
+    "shim": r"\S* internal shim",
     "all": r"",
 }
 
@@ -52,14 +54,34 @@ def pids(host: Host, role: str) -> list[int]:
 
 
 @contextlib.contextmanager
-def stalled(host: Host, role: str) -> Iterator[None]:
-    """Stops the processes of `pids`. The kernel still accepts connections and data for them."""
-    stopped = pids(host, role)
-    _send(stopped, signal.SIGSTOP)
-    try:
+def stalled(host: Host, role: str, *, restart: bool = True) -> Iterator[None]:
+    """Stops the processes of `pids`. The kernel still accepts connections and data for them.
+
+    Orlop restarts an agent after 8 seconds, and a gateway, WireGuard or DNS process after 5. With
+    `restart=False`, it restarts no process of the host, so the stall lasts for the whole block.
+    """
+    node_dirs = []
+    if not restart:
+        node_dirs = [file.parent for file in host.path(host.data).glob("*/nodes/*/agent.json")]
+        if not node_dirs:
+            raise LabError(f"{host.name} is not a node")
+
+    with stopped(pids(host, role), node_dirs):
         yield
-    finally:
-        _send(stopped, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def stopped(processes: list[int], node_dirs: Iterable[Path] = ()) -> Iterator[None]:
+    """Stops processes, and disables the watchdogs of the nodes with these directories."""
+    with contextlib.ExitStack() as stack:
+        for node_dir in node_dirs:
+            file = node_dir / "no-watchdog"
+            file.touch()
+            stack.callback(file.unlink, missing_ok=True)
+
+        _send(processes, signal.SIGSTOP)
+        stack.callback(_send, processes, signal.SIGCONT)
+        yield
 
 
 @contextlib.contextmanager

@@ -3,9 +3,10 @@
 import itertools
 import signal
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
 
-from lab import cgroups, images, needs
+from lab import cgroups, faults, images, needs
 from lab.cluster import Cluster
 from lab.commands import Argument, Process, Program, run
 from lab.images import Image
@@ -66,6 +67,10 @@ class LocalCluster(Cluster):
     def agent_pid(self, node: str) -> int:
         pattern = f"internal agent {self.data_dir}/nodes/{node}/agent.json"
         return int(run("pgrep", "-f", pattern).stdout)
+
+    def stalled_agent(self, node: str) -> AbstractContextManager[None]:
+        """Stops the agent of a node for a `with` block, in which Orlop does not restart it."""
+        return faults.stopped([self.agent_pid(node)], [self.data_dir / "nodes" / node])
 
     def load_image_on_nodes(self, image: Image) -> None:
         """Loads an image into the store of each node, where the pods of manifests find it."""

@@ -204,6 +204,7 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     );
     let agent_file = dir.data_dir().join("nodes").join(lost).join("agent.json");
     let agent = Pid::from_raw(child_of(cluster.pid(), &agent_file.to_string_lossy())?);
+    std::fs::write(agent_file.with_file_name("no-watchdog"), "")?;
     kill(agent, Signal::SIGSTOP)?;
     let restored = kubectl.ok(&["delete", "node", lost]).and_then(|_| {
         // The failed backup keeps the last data of the volume, although it deletes all other backups.

@@ -310,6 +310,11 @@ pub fn three_servers_and_failures() -> Result<()> {
             &next,
             "the new agent was not healthy",
             |node| {
+                // Otherwise the watchdog could end the trial before the watcher does.
+                node.shell(&format!(
+                    "touch {}/agent/nodes/host-4/no-watchdog",
+                    node.disk
+                ))?;
                 node.shell(&format!(
                     "kill -STOP $(grep -l '^PPid:.{}$' /proc/[0-9]*/status | cut -d/ -f3)",
                     node.pid("agent")?

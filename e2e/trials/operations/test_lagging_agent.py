@@ -1,10 +1,5 @@
 """An agent stalls, and then receives a new pod together with the change that makes the pod fit."""
 
-import contextlib
-import os
-import signal
-from collections.abc import Iterator
-
 import pytest
 
 from lab import manifests
@@ -24,16 +19,6 @@ def cluster(clusters: LocalClusters) -> LocalCluster:
     return clusters.start(nodes=1)
 
 
-@contextlib.contextmanager
-def stalled_agent(cluster: LocalCluster) -> Iterator[None]:
-    agent = cluster.agent_pid(NODE)
-    os.kill(agent, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(agent, signal.SIGCONT)
-
-
 def bind_pod(namespace: Namespace, name: str, container: Object, **spec: object) -> None:
     spec |= {"nodeName": NODE, "terminationGracePeriodSeconds": 0}
     pod = manifests.pod(name, manifests.SLEEP, container, **spec)
@@ -45,7 +30,7 @@ def test_label(cluster: LocalCluster, namespace: Namespace) -> None:
     node = f"/api/v1/nodes/{NODE}"
     for number in range(ROUNDS):
         labels = {"round": str(number)}
-        with stalled_agent(cluster):
+        with cluster.stalled_agent(NODE):
             # These large changes delay the agent's watch of its Node.
             for digit in range(10):
                 padding = {"padding": str(digit) * 200_000}
@@ -66,7 +51,7 @@ def test_port(cluster: LocalCluster, namespace: Namespace) -> None:
     namespace.wait_until_running("pod-0")
 
     for number in range(ROUNDS):
-        with stalled_agent(cluster):
+        with cluster.stalled_agent(NODE):
             failed = {"status": {"phase": "Failed"}}
             cluster.api.patch(namespace.path(f"pods/pod-{number}/status"), failed)
             bind_pod(namespace, f"pod-{number + 1}", with_port)

@@ -1,8 +1,6 @@
 """Claims with each fault that the guide names. Then all agents stall, and one node is deleted."""
 
 import contextlib
-import os
-import signal
 from pathlib import Path
 
 from lab import images
@@ -86,9 +84,8 @@ def check_volumes(cluster: LocalCluster, namespace: Namespace) -> None:
 def check_lost_nodes(cluster: LocalCluster) -> None:
     status = Status(cluster.orlop)
     with contextlib.ExitStack() as resume:
-        for agent in map(cluster.agent_pid, cluster.node_addresses()):
-            os.kill(agent, signal.SIGSTOP)
-            resume.callback(os.kill, agent, signal.SIGCONT)
+        for node in cluster.node_addresses():
+            resume.enter_context(cluster.stalled_agent(node))
 
         status.shows(
             {

@@ -139,7 +139,10 @@ def check_lost_paths(lab: Lab, status: Status) -> None:
     lab["s1"].orlop("key", "rotate", "wireguard")
 
     lab["six"].power_off()
-    with faults.stalled(lab["closed"], "wireguard"), faults.stalled(lab["narrow"], "wireguard"):
+    with (
+        faults.stalled(lab["closed"], "wireguard", restart=False),
+        faults.stalled(lab["narrow"], "wireguard", restart=False),
+    ):
         status.shows(
             {
                 "A node reports an error of its network": [
