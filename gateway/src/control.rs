@@ -54,6 +54,8 @@ pub(crate) enum Command {
     Adopt,
     /// Replaces the configuration. The attached sockets replace the listening sockets.
     Configure(Arc<Config>),
+    /// Replies when each worker has run a task.
+    Ping,
     /// Replies with the metrics.
     Metrics,
     /// Replies with a [`Report`] as JSON.
@@ -89,11 +91,17 @@ impl Channel {
         command: &Command,
         sockets: &[BorrowedFd<'_>],
     ) -> io::Result<(String, Vec<TcpListener>)> {
-        let call = async {
-            self.send(command, sockets).await?;
-            self.receive().await
-        };
-        tokio::time::timeout(CALL_TIMEOUT, call).await?
+        tokio::time::timeout(CALL_TIMEOUT, self.call_without_timeout(command, sockets)).await?
+    }
+
+    /// Like [`Channel::call`], for a caller that would kill the process after a timeout.
+    pub(crate) async fn call_without_timeout(
+        &mut self,
+        command: &Command,
+        sockets: &[BorrowedFd<'_>],
+    ) -> io::Result<(String, Vec<TcpListener>)> {
+        self.send(command, sockets).await?;
+        self.receive().await
     }
 
     pub(crate) async fn send(
@@ -202,12 +210,16 @@ impl SocketDir {
         }
     }
 
+    pub(crate) async fn connect(&self, pid: u32) -> io::Result<Channel> {
+        UnixStream::connect(self.entry_path(pid)).await.map(Channel)
+    }
+
     /// Returns the process IDs of all sockets, each with a connection if the process still listens.
     pub(crate) async fn connect_all(&self) -> Vec<(u32, Option<Channel>)> {
         let mut channels = Vec::new();
         for pid in self.process_ids() {
-            match UnixStream::connect(self.entry_path(pid)).await {
-                Ok(stream) => channels.push((pid, Some(Channel(stream)))),
+            match self.connect(pid).await {
+                Ok(channel) => channels.push((pid, Some(channel))),
                 Err(error) => {
                     debug!(%error, pid, "cannot connect to a gateway process; assuming it exited");
                     channels.push((pid, None));

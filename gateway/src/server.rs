@@ -308,6 +308,12 @@ impl Server {
                 self.configure(config, sockets).await?;
                 String::new()
             }
+            Command::Ping => {
+                for worker in &self.workers {
+                    worker.spawn(async {}).await?;
+                }
+                String::new()
+            }
             Command::Metrics => {
                 self.memory.measure_sockets();
                 let memory_used = self.memory.used();

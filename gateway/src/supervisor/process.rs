@@ -14,6 +14,7 @@ use tokio::fs::{DirBuilder, File};
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
+use watchdog::{DATA_PATH_LIMIT, PING_INTERVAL, Watchdog};
 
 use crate::control::{Channel, Command, Launch, SocketDir};
 use crate::settings::Settings;
@@ -26,6 +27,9 @@ pub(super) struct Process {
     pidfd: OwnedFd,
     pub(super) channel: Channel,
     dir: Arc<SocketDir>,
+    watchdog: Watchdog,
+    /// Whether a task runs [`kill_when_hung`].
+    is_pinged: bool,
 }
 
 /// Process that a previous agent has started.
@@ -37,7 +41,12 @@ pub(super) struct Adopted {
 }
 
 impl Process {
-    fn new(pid: u32, channel: Channel, dir: Arc<SocketDir>) -> io::Result<Process> {
+    fn new(
+        pid: u32,
+        channel: Channel,
+        dir: Arc<SocketDir>,
+        settings: &Settings,
+    ) -> io::Result<Process> {
         let id = i32::try_from(pid)
             .ok()
             .and_then(Pid::from_raw)
@@ -47,7 +56,31 @@ impl Process {
             pidfd: pidfd_open(id, PidfdFlags::empty())?,
             channel,
             dir,
+            watchdog: Watchdog::new(vec![pid], DATA_PATH_LIMIT, &settings.state_dir),
+            is_pinged: false,
         })
+    }
+
+    /// Sends a command, and returns its reply. Fails if the process hangs, but not if it is slow.
+    async fn call(
+        &mut self,
+        command: &Command,
+        sockets: &[BorrowedFd<'_>],
+    ) -> io::Result<(String, Vec<TcpListener>)> {
+        let reply = self.channel.call_without_timeout(command, sockets);
+        self.watchdog.wait(reply).await
+    }
+
+    /// Starts to ping the process. The pings continue while the process drains.
+    async fn start_pings(&mut self) -> io::Result<()> {
+        let channel = self.dir.connect(self.pid).await?;
+        tokio::spawn(kill_when_hung(
+            channel,
+            self.watchdog.clone(),
+            self.pidfd.try_clone()?,
+        ));
+        self.is_pinged = true;
+        Ok(())
     }
 
     /// Starts a process. It exits if this handle is dropped before the first configuration. A
@@ -79,6 +112,7 @@ impl Process {
             child.id().ok_or(io::ErrorKind::NotFound)?,
             Channel(agent_end),
             dir,
+            settings,
         )?;
 
         // Reap the process when it exits.
@@ -103,8 +137,8 @@ impl Process {
         }
     }
 
-    /// Connects to the running processes of this node. Kills processes that do not reply, which
-    /// frees their ports.
+    /// Connects to the running processes of this node. Kills processes that hang, which frees
+    /// their ports.
     pub(super) async fn adopt_all(settings: &Settings) -> Vec<Adopted> {
         let Some(dir) = SocketDir::open_if_present(&settings.state_dir).map(Arc::new) else {
             return Vec::new();
@@ -116,7 +150,7 @@ impl Process {
                 dir.remove(pid);
                 continue;
             };
-            let mut process = match Process::new(pid, channel, dir.clone()) {
+            let mut process = match Process::new(pid, channel, dir.clone(), settings) {
                 Ok(process) => process,
                 Err(error) => {
                     debug!(%error, pid, "cannot open a gateway process; removing its socket");
@@ -125,7 +159,7 @@ impl Process {
                 }
             };
 
-            match process.channel.call(&Command::Adopt, &[]).await {
+            match process.call(&Command::Adopt, &[]).await {
                 Ok((process_argument, sockets)) => {
                     // A process without sockets was never configured, and is about to exit.
                     let is_current =
@@ -152,27 +186,23 @@ impl Process {
         config: Arc<Config>,
         sockets: &[BorrowedFd<'_>],
     ) -> io::Result<Process> {
-        match self
-            .channel
-            .call(&Command::Configure(config), sockets)
-            .await
-        {
-            Ok(_) => Ok(self),
-            Err(error) => {
-                self.kill();
-                Err(error)
-            }
+        if let Err(error) = self.call(&Command::Configure(config), sockets).await {
+            self.kill();
+            return Err(error);
         }
+
+        if !self.is_pinged
+            && let Err(error) = self.start_pings().await
+        {
+            warn!(%error, "cannot ping the gateway process; will retry at the next change");
+        }
+        Ok(self)
     }
 
     /// Returns when the process accepts no more connections. It exits after its last connection, or
     /// after `timeout`.
     pub(super) async fn drain(mut self, timeout: Duration) {
-        match self
-            .channel
-            .call(&Command::Drain(timeout.as_secs()), &[])
-            .await
-        {
+        match self.call(&Command::Drain(timeout.as_secs()), &[]).await {
             Ok(_) => self.dir.remove(self.pid),
             Err(error) => {
                 debug!(%error, pid = self.pid, "cannot drain a gateway process; killing it");
@@ -185,6 +215,25 @@ impl Process {
         // Fails if the process has already exited.
         let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
         self.dir.remove(self.pid);
+    }
+}
+
+/// Pings a process until it exits, and kills it if it hangs. The supervisor then notices the exit.
+async fn kill_when_hung(mut channel: Channel, watchdog: Watchdog, pidfd: OwnedFd) {
+    let error = loop {
+        let reply = channel.call_without_timeout(&Command::Ping, &[]);
+        if let Err(error) = watchdog.wait(reply).await {
+            break error;
+        }
+        tokio::time::sleep(PING_INTERVAL).await;
+    };
+
+    if watchdog::is_hang(&error) {
+        warn!(%error, "the gateway process hangs, killing it");
+        // Fails if the process has already exited.
+        let _ = pidfd_send_signal(&pidfd, Signal::KILL);
+    } else {
+        debug!(%error, "cannot ping a gateway process; assuming it exited");
     }
 }
 
