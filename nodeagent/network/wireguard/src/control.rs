@@ -3,6 +3,8 @@
 //!
 //! Both directions have one line of JSON for each change: [`LocalStatus`] from the process, and a
 //! list of addresses of servers from the agent. This must stay compatible between versions.
+//!
+//! An empty line is a ping. The process returns it when its helper has answered too.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -19,6 +21,8 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 pub use wireguard_core::servers::ServerAddresses;
+
+use crate::helper::{Helper, Request};
 
 /// What the process tells the others on its host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,11 +84,17 @@ pub(crate) async fn serve(
     listener: UnixListener,
     status: watch::Receiver<LocalStatus>,
     servers: watch::Sender<Vec<String>>,
+    helper: Helper,
 ) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                tokio::spawn(serve_client(stream, status.clone(), servers.clone()));
+                tokio::spawn(serve_client(
+                    stream,
+                    status.clone(),
+                    servers.clone(),
+                    helper.clone(),
+                ));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a control connection; retrying");
@@ -98,6 +108,7 @@ async fn serve_client(
     stream: UnixStream,
     mut status: watch::Receiver<LocalStatus>,
     servers: watch::Sender<Vec<String>>,
+    helper: Helper,
 ) -> io::Result<()> {
     let (reader, mut writer) = stream.into_split();
     let mut lines = BufReader::new(reader).lines();
@@ -110,7 +121,12 @@ async fn serve_client(
             }
             line = lines.next_line() => {
                 let Some(line) = line? else { return Ok(()) };
-                servers.send_replace(serde_json::from_str(&line)?);
+                if line.is_empty() {
+                    helper.call::<()>(Request::Ping).await?;
+                    writer.write_all(b"\n").await?;
+                } else {
+                    servers.send_replace(serde_json::from_str(&line)?);
+                }
             }
         }
     }
@@ -157,6 +173,24 @@ impl Connection {
                 .await?
                 .ok_or(io::ErrorKind::UnexpectedEof)?,
         )?)
+    }
+
+    /// Waits until the process and its helper have answered. Returns the status if it has changed
+    /// meanwhile. Only a process of this version understands a ping.
+    ///
+    /// # Errors
+    /// If the process or its helper has exited.
+    pub async fn ping(&mut self) -> io::Result<Option<LocalStatus>> {
+        self.writer.write_all(b"\n").await?;
+
+        let mut status = None;
+        while let Some(line) = self.lines.next_line().await? {
+            if line.is_empty() {
+                return Ok(status);
+            }
+            status = Some(serde_json::from_str(&line)?);
+        }
+        Err(io::ErrorKind::UnexpectedEof.into())
     }
 
     /// Sets further addresses (`HOST:PORT`) at which the process looks for servers.

@@ -113,12 +113,13 @@ pub(crate) async fn run(start: Start) -> Result<(), Error> {
 
     // Start the tasks that serve the agent, configure the kernel, and save the peers.
     let listener = tokio::net::UnixListener::from_std(start.listener).map_err(failed)?;
+    let helper = Helper::new(start.helper).map_err(failed)?;
     tokio::spawn(control::serve(
         listener,
         outputs.status.subscribe(),
         given_servers.0.clone(),
+        helper.clone(),
     ));
-    let helper = Helper::new(start.helper).map_err(failed)?;
     let mut configuring = outputs.keep_configured(helper.clone());
     outputs.keep_saved(helper.clone(), settings.dir.clone());
 

@@ -26,7 +26,7 @@ use crate::settings::Settings;
 use crate::state::{Keys, SavedPeers};
 
 /// Number of connections to the helper. See [`Request::connection`].
-const CONNECTIONS: usize = 4;
+const CONNECTIONS: usize = 5;
 
 /// Carries one frame of JSON for each [`Request`], and one with a `Result` for its response.
 type Connection = Framed<tokio::net::UnixStream, LengthDelimitedCodec>;
@@ -42,6 +42,8 @@ pub(crate) enum Request {
     ReadCertificates,
     /// Returns the socket addresses of `HOST:PORT`.
     Resolve(String),
+    /// Does nothing. The response shows that the helper does not hang.
+    Ping,
 }
 
 /// Process in which [`start`] has returned, with its ends of the connections.
@@ -134,6 +136,7 @@ async fn execute(settings: &Settings, netlink: &Netlink, request: Request) -> io
                 futures::future::try_join_all(paths.map(tokio::fs::read)).await?
             ))
         }
+        Request::Ping => Ok(Value::Null),
         Request::Resolve(address) => Ok(json!(Vec::from_iter(
             tokio::net::lookup_host(address).await?
         ))),
@@ -151,6 +154,7 @@ impl Request {
             Request::SaveKeys(_) | Request::SavePeers(_) => 1,
             Request::ReadCertificates => 2,
             Request::Resolve(_) => 3,
+            Request::Ping => 4,
         }
     }
 }
