@@ -17,10 +17,17 @@ use client_core::clock::MonotonicTime;
 
 /// Time after the last [`Action::Announce`] at which the kernel must remove the address, in case
 /// this process hangs or was killed.
-pub const ADDRESS_LIFETIME: Duration = Duration::from_secs(3);
+///
+/// Until then the kernel answers probes, and the node's rules and gateway serve the address. So the
+/// lifetime covers the restart of a hung agent. It is a lease, because no other node can remove the
+/// address.
+pub const ADDRESS_LIFETIME: Duration = Duration::from_secs(15);
 /// Time between two announcements.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Time without an announcement after which a node probes. One announcement may be lost.
+///
+/// Silence only starts the probes, which the holder's kernel answers even if its agent is stalled.
+/// So two nodes have the address only if packets between them are lost.
 const SILENCE: Duration = Duration::from_millis(1100);
 /// Maximum additional delay, which depends on node and address. It spreads the addresses over the
 /// nodes.
@@ -31,7 +38,7 @@ const PROBES: u8 = 2;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// A host that answers this many probes without ever announcing is not a node, and is reported as a
 /// conflict. A killed node also answers silently, but its address expires before this limit.
-const ANSWERS_BEFORE_CONFLICT: u32 = 5;
+const ANSWERS_BEFORE_CONFLICT: u32 = 16;
 
 /// MAC address.
 pub type Mac = [u8; 6];

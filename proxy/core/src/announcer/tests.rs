@@ -134,7 +134,7 @@ fn address_of_a_suspended_agent_moves_only_after_it_has_expired() {
         network.run(1000);
         let first = network.holder();
         network.nodes[first].is_running = false;
-        network.run(2400);
+        network.run(14_400);
         assert_eq!(network.holder(), first);
         network.run(2400);
         let second = network.holder();
@@ -172,7 +172,7 @@ fn address_of_another_host_is_reported_and_not_taken() {
         network.nodes[0].is_running,
         network.nodes[0].has_address_until,
     ) = (false, Duration::MAX);
-    network.run(20_000);
+    network.run(30_000);
     assert_eq!(network.holder(), 0);
     assert_eq!(network.conflicts, [mac(0); 2]);
 }
