@@ -88,6 +88,8 @@ pub struct ProxyConfig {
     pub cidrs: Vec<ClusterCidrs>,
     /// Sockets on the DNS port of each family. If there are none, the proxy binds them.
     pub dns_sockets: Vec<Arc<dns::DnsSockets>>,
+    /// Receives each state of the zone, once the Services are known.
+    pub published_zone: tokio::sync::watch::Sender<Option<Arc<ClusterZone>>>,
     /// Receives the lookups of pods.
     pub lookups: Arc<dns::LookupLog>,
     /// Cluster domain, for instance `cluster.local`.
@@ -219,6 +221,7 @@ async fn run_proxy(
         ),
         events,
         proxiers,
+        published_zone: config.published_zone,
         ruleset_monitor,
         zone,
         synced_revision: config.synced_revision,
@@ -314,6 +317,7 @@ struct ProxyServer {
     events: EventRecorder,
     /// One for each IP family of the cluster.
     proxiers: Vec<Proxier>,
+    published_zone: tokio::sync::watch::Sender<Option<Arc<ClusterZone>>>,
     ruleset_monitor: RulesetMonitor,
     zone: Arc<ArcSwap<ClusterZone>>,
     synced_revision: tokio::sync::watch::Sender<u64>,
@@ -628,6 +632,8 @@ impl ProxyServer {
         }
         zone.mark_synced();
         self.zone.store(Arc::new(zone));
+        self.published_zone
+            .send_replace(Some(self.zone.load_full()));
 
         for key in changed_pods {
             let rules = local_pods

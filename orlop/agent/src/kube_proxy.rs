@@ -122,6 +122,7 @@ pub fn config(
         node_addresses,
         cidrs: cluster_cidrs(networks)?,
         dns_sockets: Vec::new(),
+        published_zone: watch::Sender::default(),
         lookups: Default::default(),
         domain: networks.cluster_domain.clone(),
         upstream: (!networks.denies_egress()).then_some(upstream),

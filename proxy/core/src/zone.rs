@@ -15,6 +15,7 @@
 
 mod aliases;
 mod custom;
+mod delta;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -23,10 +24,12 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use serde::{Deserialize, Serialize};
 
 use self::aliases::ShortNameClients;
 pub use self::aliases::{ALIAS_SUBDOMAIN, MAX_DNS_ALIASES, dns_aliases, first_excess_alias};
 pub use self::custom::CustomRecords;
+pub use self::delta::ZoneDelta;
 use crate::services::backends::is_ready;
 
 /// Namespace and name of the Service of the cluster DNS.
@@ -86,7 +89,7 @@ pub enum LookupResult {
 }
 
 /// DNS data of one Service.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct ServiceRecords {
     /// Target of a Service of type ExternalName.
     external_name: Option<String>,
@@ -99,7 +102,7 @@ struct ServiceRecords {
 }
 
 /// Port for which a Service has an SRV record.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct SrvPort {
     /// Label such as `_http`. It is empty for a port without a name, so only a query for the
     /// Service itself finds that port.
@@ -190,6 +193,14 @@ impl ClusterZone {
             self.custom = Arc::new(custom.unwrap_or_default());
         }
 
+        let records = service.map(|(service, slices)| ServiceRecords {
+            aliases: dns_aliases(service),
+            ..service_records(service, slices)
+        });
+        self.set_records(namespace, name, records);
+    }
+
+    fn set_records(&mut self, namespace: &str, name: &str, records: Option<ServiceRecords>) {
         let key = (namespace.to_owned(), name.to_owned());
         let service_fqdn = format!("{name}.{namespace}.svc.{}.", self.domain);
         let alias_key = |alias: &String| (namespace.to_owned(), alias.clone(), name.to_owned());
@@ -209,12 +220,8 @@ impl ClusterZone {
             }
         }
 
-        let Some((service, slices)) = service else {
+        let Some(entry) = records else {
             return;
-        };
-        let entry = ServiceRecords {
-            aliases: dns_aliases(service),
-            ..service_records(service, slices)
         };
         self.aliases.extend(entry.aliases.iter().map(alias_key));
         for (address, name) in reverse_records(&entry, &service_fqdn) {

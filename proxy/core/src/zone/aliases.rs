@@ -54,7 +54,7 @@ fn annotated_aliases(service: &Service) -> impl Iterator<Item = &str> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShortNameClients {
     addresses: OrdMap<Key, Vec<IpAddr>>,
-    owners: OrdMap<IpAddr, Key>,
+    pub(super) owners: OrdMap<IpAddr, Key>,
 }
 
 impl ShortNameClients {

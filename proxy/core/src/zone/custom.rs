@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use api_typed::object::Object;
 use api_typed::service::cluster_ips;
 use k8s_openapi::api::core::v1::Service;
+use serde::{Deserialize, Serialize};
 
 /// Annotation with lines in the format of `/etc/hosts`.
 const HOSTS: &str = "orlop.dev/hosts";
@@ -34,7 +35,7 @@ enum LineError {
 
 /// Valid lines of the annotations, and the problems of the others. Names are in lower case, without
 /// a final dot.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CustomRecords {
     pub(super) hosts: BTreeMap<String, BTreeSet<IpAddr>>,
     /// First name of each address.
