@@ -73,7 +73,7 @@ pub enum InternalCommand {
     Files(volume_files::program::FilesCommand),
     /// Process of `orlop doctor`.
     ProbeHost,
-    /// Process that keeps the DNS port of a node open.
+    /// DNS process of a node, which stands in for its agent.
     DnsSockets,
     /// WireGuard process of a node.
     Wireguard {
@@ -222,8 +222,10 @@ impl InternalCommand {
             Self::ServerAgent => run_child(agent_process::run_for_server(), ProcessRole::Node),
             Self::Files(command) => Ok(command.run().map(|()| ExitCode::SUCCESS)?),
             Self::ProbeHost => Ok(doctor::probe_process::run()),
-            Self::DnsSockets => Ok(agent_process::dns_sockets::hold()
-                .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)),
+            Self::DnsSockets => {
+                logging::start("warn", LogFormat::from_environment()?);
+                agent_process::dns_process::run().map(|()| ExitCode::SUCCESS)
+            }
             Self::Wireguard { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);
                 agent_process::wireguard_process::run(argument).map(|()| ExitCode::SUCCESS)

@@ -8,9 +8,10 @@ mod cert_reload;
 mod cert_renewal;
 mod cluster_images;
 mod disk_cache;
-pub mod dns_sockets;
+pub mod dns_process;
 pub mod doctor;
 mod external_kubelet;
+mod forced_restart;
 mod gateway_args;
 mod gateway_config;
 mod host_args;
@@ -29,6 +30,7 @@ mod node_args;
 mod node_machine;
 mod pod_probes;
 mod pod_routes;
+mod process_cgroup;
 mod reboot;
 pub mod reset;
 pub mod server_agent;
@@ -61,7 +63,6 @@ use tracing::{debug, error, warn};
 
 pub use agent_config::{AgentConfig, HostAddresses, NodeKind, OwnServer};
 use config::{data_dir, lock_file};
-use dns_sockets::SocketHolder;
 use gateway_config::{NodeGateway, Surroundings};
 pub use host_args::HostArgs;
 use image_services::{NodeImageServices, open_images};
@@ -70,6 +71,7 @@ pub use node_args::NodeArgs;
 pub use nodeagent::run_cni_plugin;
 use server_agent::ServerAgent;
 use stop::{StopMode, StopRequests};
+pub use watchdog::DISABLE_FILE as NO_WATCHDOG_FILE;
 use wireguard_process::{Supervisor, WireGuard};
 
 /// Time that the node agent has to exit while its pods continue to run. It updates the replicas of their volumes first.
@@ -96,6 +98,7 @@ pub fn run(arguments: AgentArgs) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let AgentArgs { join, node: flags } = &arguments;
         flags.validate()?;
+        forced_restart::enable()?;
         doctor::first_problem(&join.data_dir)?;
         let _lock = host_lock::take().await?;
         let path = join::prepare(join, flags).await?;
@@ -118,6 +121,7 @@ pub fn run_for_server() -> LocalBoxFuture<'static, Result<()>> {
 
 async fn follow_server() -> Result<()> {
     let agent = ServerAgent::from_environment()?;
+    forced_restart::enable()?;
     let mut server_exit = Box::pin(server_agent::parent_exit());
     let preparing = async {
         doctor::first_problem(&agent.data_dir)?;
@@ -152,6 +156,7 @@ async fn follow_server() -> Result<()> {
 pub fn run_as_child(path: PathBuf) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let file = AgentConfig::read(&path)?;
+        forced_restart::enable()?;
         let requests = StopRequests::from_parent()?;
         let flags = NodeArgs {
             host: file.host.clone().unwrap_or_default(),
@@ -400,7 +405,8 @@ impl NodeProcess {
         let proxy_revision = (!flags.disable_proxy).then(|| config.synced_revision.subscribe());
         let observer = NodeObserver::new(&config, !flags.disable_proxy, state_dir);
         if flags.disable_proxy {
-            dns_sockets::release(cgroup_root);
+            let dns_process = dns_process::Supervisor::open(state_dir, cgroup_root, None)?;
+            self.tasks.spawn(dns_process.run());
         } else {
             self.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
@@ -514,23 +520,14 @@ impl NodeProcess {
     /// Starts the service proxy and the cluster DNS, with the sockets of the previous agent.
     fn spawn_proxy(
         &mut self,
-        config: proxy::ProxyConfig,
+        mut config: proxy::ProxyConfig,
         state_dir: &Path,
         cgroup_root: &str,
         informers: &InformerFactory,
     ) -> Result<()> {
-        let open = |cidrs: &proxy::ClusterCidrs| {
-            SocketHolder::open(state_dir, cgroup_root, cidrs.dns, config.netns.as_deref())
-        };
-        let holders = config.cidrs.iter().map(open).collect::<Result<Vec<_>>>()?;
-        let dns_sockets = holders.iter().map(SocketHolder::sockets).collect();
-        let config = proxy::ProxyConfig {
-            dns_sockets,
-            ..config
-        };
-        for holder in holders {
-            self.tasks.spawn(holder.run());
-        }
+        let dns_process = dns_process::Supervisor::open(state_dir, cgroup_root, Some(&mut config))?;
+        self.tasks.spawn(dns_process.run());
+
         let client = informers.client().with_user_agent("kube-proxy");
         let proxy = proxy::run(config, client, informers.clone(), self.shutdown.clone());
         self.spawn("service proxy", async move { Ok(proxy.await?) });

@@ -1,11 +1,12 @@
 //! Starts the node's WireGuard process, and follows it. Like a container, it keeps running when the agent stops.
 
-use std::fs;
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context, Result, bail};
 use runtime::cgroup::CgroupManager;
@@ -13,16 +14,16 @@ use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 use tokio::sync::watch;
 use tracing::{debug, warn};
+use watchdog::{DATA_PATH_LIMIT, PING_INTERVAL, Watchdog};
 use wireguard::control::{Connection, LocalStatus};
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use crate::node_args::NodeArgs;
+use crate::process_cgroup;
 
 const EXECUTABLE: &str = "/proc/self/exe";
 /// Interval at which a starting process is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time for a running process to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a process that cannot start is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// Interval of the warning that the node has no overlay address yet.
@@ -40,6 +41,7 @@ struct Launch {
 pub struct Supervisor {
     /// [`Launch`] as JSON.
     launch: String,
+    state_dir: PathBuf,
     dir: PathBuf,
     cgroup: String,
     status: watch::Sender<LocalStatus>,
@@ -65,7 +67,7 @@ pub fn run(argument: String) -> Result<()> {
         serde_json::from_str(&argument).context("only an agent can start this command")?;
 
     // The agent closes stdin when this process is in its cgroup, which the helper must inherit.
-    std::io::read_to_string(std::io::stdin())?;
+    io::read_to_string(io::stdin())?;
     Ok(wireguard::run(launch.settings, argument)?)
 }
 
@@ -113,6 +115,7 @@ impl Supervisor {
         let cgroup = format!("{cgroup_root}/wireguard");
         let supervisor = Supervisor {
             launch,
+            state_dir: state_dir.clone(),
             dir,
             cgroup,
             status: status.0,
@@ -134,12 +137,14 @@ impl Supervisor {
     pub async fn run(mut self) -> Result<()> {
         let mut connection = self.connect().await?;
         loop {
-            let error = self.follow(&mut connection).await;
-            warn!(%error, "the WireGuard process has exited, restarting it");
+            let Err(error) = self.follow(&mut connection).await;
+            warn!(%error, "the WireGuard process has failed, restarting it");
             connection = loop {
-                match self.connect().await {
+                match self.start().await {
                     Ok(connection) => break connection,
-                    Err(error) => warn!("other nodes are unreachable, will retry: {error:#}"),
+                    Err(error) => {
+                        warn!("cannot start the WireGuard process, will retry: {error:#}")
+                    }
                 }
                 tokio::time::sleep(RESTART_DELAY).await;
             };
@@ -150,18 +155,19 @@ impl Supervisor {
     async fn connect(&self) -> Result<Connection> {
         // This fails if no process is running, as after a boot.
         if let Ok(mut connection) = Connection::open(&self.dir).await {
-            match tokio::time::timeout(ANSWER_TIMEOUT, connection.next()).await {
-                Ok(Ok(status))
-                    if status.launch == self.launch && wireguard::has_state(&self.dir) =>
-                {
+            let answer = async { self.watchdog()?.wait(connection.next()).await };
+            match answer.await {
+                Ok(status) if status.launch == self.launch && wireguard::has_state(&self.dir) => {
                     self.status.send_replace(status);
                     return Ok(connection);
                 }
-                Ok(Ok(_)) => debug!("the WireGuard process is outdated; replacing it"),
-                Ok(Err(error)) => {
+                Ok(_) => debug!("the WireGuard process is outdated; replacing it"),
+                Err(error) if watchdog::is_hang(&error) => {
+                    warn!(%error, "the WireGuard process hangs; replacing it");
+                }
+                Err(error) => {
                     debug!(%error, "cannot query the WireGuard process; replacing it")
                 }
-                Err(_) => warn!("the WireGuard process does not answer; replacing it"),
             }
             if let Err(error) = connection.kill().await {
                 debug!(%error, "cannot kill the WireGuard process; assuming it exited");
@@ -175,7 +181,7 @@ impl Supervisor {
 
     async fn start(&self) -> Result<Connection> {
         let cgroups = CgroupManager::detect()?;
-        // This also ends a process that has lost its control socket.
+        // This also ends a process that hangs, or has lost its control socket.
         hostfs::blocking::run(|| cgroups.remove(&self.cgroup))?;
         hostfs::blocking::run(|| cgroups.create(&self.cgroup, &cri::CgroupResources::default()))?;
         let mut child = Command::new(EXECUTABLE)
@@ -191,12 +197,8 @@ impl Supervisor {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()?;
-        let pid = child.id().context("it has exited")?.to_string();
-        let dirs = cgroups.dirs(&self.cgroup);
-        if let Err(error) = dirs
-            .iter()
-            .try_for_each(|dir| fs::write(dir.join("cgroup.procs"), &pid))
-        {
+        let pid = child.id().context("it has exited")?;
+        if let Err(error) = process_cgroup::enter(&cgroups, &self.cgroup, pid) {
             child.kill().await?;
             bail!("cannot move it to its cgroup: {error}");
         }
@@ -215,18 +217,33 @@ impl Supervisor {
         }
     }
 
-    async fn follow(&mut self, connection: &mut Connection) -> std::io::Error {
+    /// Returns the watchdog of the running process and its helper.
+    fn watchdog(&self) -> io::Result<Watchdog> {
+        let pids = process_cgroup::members(&self.cgroup)?;
+        Ok(Watchdog::new(pids, DATA_PATH_LIMIT, &self.state_dir))
+    }
+
+    /// Exchanges the status and the servers with the process, until it exits or hangs.
+    async fn follow(&mut self, connection: &mut Connection) -> io::Result<Infallible> {
+        let watchdog = self.watchdog()?;
+        let mut pings = tokio::time::interval(PING_INTERVAL);
+        pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         self.servers.mark_changed();
+
         loop {
-            let outcome = tokio::select! {
-                status = connection.next() => status.map(|status| drop(self.status.send_replace(status))),
+            tokio::select! {
+                status = connection.next() => {
+                    self.status.send_replace(status?);
+                }
                 Ok(()) = self.servers.changed() => {
                     let servers = self.servers.borrow_and_update().clone();
-                    connection.set_servers(&servers).await
+                    connection.set_servers(&servers).await?;
                 }
-            };
-            if let Err(error) = outcome {
-                return error;
+                _ = pings.tick() => {
+                    if let Some(status) = watchdog.wait(connection.ping()).await? {
+                        self.status.send_replace(status);
+                    }
+                }
             }
         }
     }

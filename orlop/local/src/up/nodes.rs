@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use agent_process::{AgentConfig, HostArgs, NodeKind, stop};
+use agent_process::{AgentConfig, HostArgs, NO_WATCHDOG_FILE, NodeKind, stop};
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::{self, DataDir};
 
@@ -140,6 +140,7 @@ impl AgentSupervisor {
     /// When there is no node with containers of this name.
     pub async fn partition(&self, name: &str) -> Result<()> {
         let agent = self.agent(name)?;
+        write_private(&agent.state_dir.join(NO_WATCHDOG_FILE), &[])?;
         agent.signal(Signal::SIGSTOP)?;
         Ok(local_network::set_link(&agent.node, false).await?)
     }
@@ -151,7 +152,9 @@ impl AgentSupervisor {
     pub async fn reconnect(&self, name: &str) -> Result<()> {
         let agent = self.agent(name)?;
         local_network::set_link(&agent.node, true).await?;
-        agent.signal(Signal::SIGCONT)
+        agent.signal(Signal::SIGCONT)?;
+        std::fs::remove_file(agent.state_dir.join(NO_WATCHDOG_FILE))
+            .with_context(|| format!("cannot enable the watchdog of {name}"))
     }
 
     fn agent(&self, name: &str) -> Result<&AgentProcess> {
