@@ -44,10 +44,19 @@ pub const PORT: u16 = formats::cidr::REPLICATION_PORT;
 /// Interval between two cuts of a volume.
 pub const CUT_INTERVAL: Duration = Duration::from_secs(3);
 /// Age of its last cut at which a replica is behind.
+///
+/// The primary then asks for the end of the standby, and has the rest of its [`LEASE`] to receive the
+/// acknowledgement, a later epoch. If that is late, the pods are isolated until it arrives.
 pub const MAX_LAG: Duration = Duration::from_secs(15);
 /// Time after the last acknowledged cut at which a primary with a standby isolates its pods.
+///
+/// Across a partition, only a time can end the right to write. It exceeds the time in which a hung
+/// agent is restarted, so a stalled agent isolates no pod.
 pub const LEASE: Duration = Duration::from_secs(30);
 /// Time for which a primary must have been lost before its standby is promoted.
+///
+/// A lost host confirms nothing, so this is a time. Safety rests on the [`LEASE`] alone. A hung agent
+/// is restarted much earlier, and causes no failover.
 pub const FAILOVER_DELAY: Duration = Duration::from_secs(50);
 /// Minimum number of servers for automatic failover.
 pub const MIN_SERVERS: u64 = 3;

@@ -22,7 +22,8 @@ use api_typed::replication::{Assignment, Fence, File, LEASE, MAX_LAG, Record, Re
 use serde::{Deserialize, Serialize};
 
 /// Time after its last acknowledgement at which a standby may be mounted. It exceeds [`LEASE`],
-/// because clocks run at different rates.
+/// because clocks run at different rates. A primary that is cut off cannot confirm that it is
+/// fenced, so only the end of its lease shows that.
 const PROMOTION_DELAY: Duration = Duration::from_secs(40);
 /// Maximum age of a cut, when it is acknowledged, that makes a replica current again. A slow link
 /// would otherwise begin and end a standby with each cut.

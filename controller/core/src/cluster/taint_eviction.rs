@@ -35,6 +35,9 @@ const MAX_STEP: Duration = Duration::from_secs(15);
 /// As in Kubernetes, a toleration time starts when this controller first sees the pod under the
 /// taint. `timeAdded` is not used: since then, the wall clock may have been set, or no server may
 /// have been there to remove the taint.
+///
+/// No acknowledgement can replace this time, 300 seconds by default: the pod declares it, for a node
+/// that does not answer. The pod's object stays until the node confirms that the pod has stopped.
 #[derive(Default)]
 pub struct TaintEvictionController {
     /// Timers of each node with a NoExecute taint.

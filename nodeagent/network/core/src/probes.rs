@@ -17,6 +17,10 @@ pub const IDLE_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of peers that one node probes.
 pub const MAX_PEERS: usize = 64;
 /// Number of consecutive rounds without an answer after which a peer is unreachable.
+///
+/// A lost host cannot confirm its loss, so only silence can show it. Probes take the path of pod
+/// traffic, so they also fail while a WireGuard process is starved or hangs. The verdict only
+/// makes this node prefer other endpoints: it stops no pod.
 const FAILURE_THRESHOLD: u32 = 5;
 /// Number of consecutive rounds with an answer after which an unreachable peer is reachable again.
 const SUCCESS_THRESHOLD: u32 = 5;

@@ -15,6 +15,10 @@ use k8s_openapi::api::core::v1::Node;
 use crate::framework::settings::NodeLifecycleOptions;
 
 /// Grace period of Kubernetes, which fits a Lease that is renewed every 10 s.
+///
+/// A lost node confirms nothing, so grace periods are times. Their end only starts replacements and
+/// moves traffic. The pods of a silent node that others reach stay in their Services for this long:
+/// they need no agent, not even for DNS, and a hung agent is restarted much earlier (ADR 097).
 const LEASE_GRACE_PERIOD: Duration = Duration::from_secs(40);
 /// Minimum silence at which a renewal shows that the node is alive but does not reach this server.
 /// A node that dies right after a renewal is not silent for that long at the next poll.
