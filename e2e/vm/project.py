@@ -20,9 +20,9 @@ services:
 """
 
 
-def deploy(guest: Guest, compose: str) -> None:
+def deploy(guest: Guest, compose: str, build_steps: str = "") -> None:
     guest.write(f"{FOLDER}/compose.yaml", compose + "x-orlop: {rollout: {observation: 1s}}\n")
-    guest.write(f"{FOLDER}/Dockerfile", "FROM scratch\nCOPY files /\n")
+    guest.write(f"{FOLDER}/Dockerfile", "FROM scratch\nCOPY files /\n" + build_steps)
     guest.write(f"{FILES}/www/index.html", "hello\n")
     guest.shell(f"install -D /usr/bin/busybox {FILES}/bin/busybox; ln -s busybox {FILES}/bin/sh")
 

@@ -16,6 +16,26 @@ for _ in range(20):
         blocks.append(bytearray(4 << 20))
     time.sleep(1)
 """
+# Leaves about 70 MiB available. The estimate of the kernel changes while its caches shrink.
+PIN_MEMORY = """
+mount -t tmpfs -o noswap,size=100% ballast /mnt
+size=0
+while [ "$(awk '/MemAvailable/ {print $2}' /proc/meminfo)" -gt 80000 ]; do
+    fallocate -o ${size}M -l 16M /mnt/ballast
+    size=$((size + 16))
+done
+"""
+LEAKING_SERVICE = """
+  leak:
+    build: .
+    restart: always
+    command:
+      - sh
+      - -c
+      - |
+        until [ -e /begin ]; do sleep 1; done
+        while sleep 1; do dd if=/dev/zero bs=12M count=1 | sleep 9999 & done
+"""
 
 
 def test_memory_spike(server: Guest) -> None:
@@ -29,3 +49,24 @@ def test_memory_spike(server: Guest) -> None:
 
     answer = project.fetch(server, seconds=50, check=False)
     assert answer.ok, server.shell("orlop get pods -A; free -m").output
+    assert "Evict" not in server.orlop("get", "events", "-A").stdout
+
+
+def test_memory_leak(server: Guest) -> None:
+    """Small pods outlast a shortage without swap. A pod that then fills the swap is evicted."""
+    project.deploy(server, project.WEB_SITE + LEAKING_SERVICE)
+    orlop = server.orlop.bind("-n", project.NAMESPACE)
+
+    server.shell(PIN_MEMORY)
+    server.retry("orlop get nodes -o yaml | grep -q memory-pressure", seconds=60)
+    server.shell(f"truncate -s -200M /mnt/ballast; {ADD_SWAP.replace('1G', '200M')}")
+    orlop("wait", "nodes", "--all", "--for=condition=MemoryPressure=False", "--timeout=40s")
+    assert "Evicted" not in orlop("get", "events").stdout
+
+    orlop("exec", "deployment/leak", "--", "busybox", "touch", "/begin")
+    evicted = server.retry(f"orlop -n {project.NAMESPACE} get events | grep Evicted", seconds=120)
+
+    assert "pod/leak-" in evicted.stdout
+    assert "pod/web-" not in orlop("get", "events", "--field-selector=reason=Evicted").stdout
+    assert "Out of memory" not in server.run("dmesg").stdout
+    project.fetch(server, seconds=10)

@@ -24,11 +24,20 @@ services:
         touch /data/log; httpd -h /data; sleep 99999 & wait
 volumes: {data: {}}
 """
+# An upgrade leaves the unit of the release that was installed first.
+SHORTEN_STOP_TIMEOUT = """
+sed -i 's/^TimeoutStopSec=.*/TimeoutStopSec=20/' /etc/systemd/system/orlop-server.service
+systemctl daemon-reload
+systemctl restart orlop-server
+"""
 
 
 def test_reboot_grace(server: Guest) -> None:
-    """A service gets its `stop_grace_period` in a clean reboot."""
+    """A service gets its `stop_grace_period` in a clean reboot, even if the unit allows less."""
     project.deploy(server, DATABASE)
+    server.shell(SHORTEN_STOP_TIMEOUT)
+    server.retry("systemctl show -p TimeoutStopUSec orlop-server | grep =6min", seconds=120)
+    server.retry(f"orlop exec -n {project.NAMESPACE} deployment/db -- busybox true", seconds=120)
 
     server.reboot()
 

@@ -1,9 +1,12 @@
 """`orlop node add` checks a host before it changes anything."""
 
+import sys
+
 import pytest
 
 from lab.hosts import Lab, Labs
 from trials.hosts.laptop import OCCUPY_PORT_53, existing_files, root_at, timeout_flag
+from trials.replicas import without_fsopen
 
 pytestmark = pytest.mark.needs("sshd")
 
@@ -49,6 +52,23 @@ def test_dns_port(lab: Lab) -> None:
     """A host on which Pi-hole listens on port 53 of all addresses becomes a node (uncloud#16)."""
     lab["a"].spawn("dns", *OCCUPY_PORT_53)
     lab.add_nodes("a", flags=[timeout_flag(45)])
+
+
+def test_missing_features(lab: Lab) -> None:
+    """A host that lacks what only some pods need becomes a node, with advice for its kind."""
+    host = lab["a"]
+    host.shell("echo lxc >/run/systemd/container; mount --bind /dev/null /dev/loop-control")
+    # Cgroup v2 would need a boot to lose a controller.
+    lacks_memory = host.run("umount", "/sys/fs/cgroup/memory", check=False).ok
+
+    output = lab.laptop.orlop("node", "add", root_at(host), timeout_flag(120)).output
+
+    assert "warn  loop devices" in output
+    assert "Proxmox" in output
+    assert ("the memory controller is missing" in output) == lacks_memory
+
+    doctor = host.run(sys.executable, without_fsopen.__file__, "orlop", "doctor", check=False)
+    assert "warn  tracefs" in doctor.output
 
 
 def test_exiting_unit(lab: Lab) -> None:

@@ -8,7 +8,7 @@ from lab.hosts import Host, Lab, Labs
 from trials.status.guide import Check, Status, example, finding
 
 SITES = "s1,trusted=public+v6 s2=home s3=symmetric closed=public+noudp narrow=public six=ipv6"
-PRESSURE = "--eviction-hard=memory.available<99%,nodefs.available<99%,pid.available<100000000"
+PRESSURE = "--eviction-hard=memory.available<1Pi,nodefs.available<99%,pid.available<100000000"
 # Unlike a fault of the network, this rule also sees the packets that leave the tunnel.
 DROP_PROBES = """
 table inet fault {
