@@ -16,9 +16,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// Among servers: time after the last renewal until the Raft leader takes over.
+/// Among servers: time after the last renewal until the Raft leader takes over. A time is right
+/// here, because a needless takeover destroys nothing: the term fences the former holder.
 const LEASE_DURATION: Duration = Duration::from_secs(8);
-/// Among servers: time after which a holder on a Raft follower that cannot renew the Lease stops its components.
+/// Among servers: time after which a holder on a Raft follower that cannot renew the Lease stops
+/// its components. A holder that keeps missing it leaves the Lease to the Raft leader.
 const RENEW_DEADLINE: Duration = Duration::from_secs(6);
 /// Among servers: behavior of the Raft leader.
 const RAFT_LEADER: RaftLeaderOptions = RaftLeaderOptions {

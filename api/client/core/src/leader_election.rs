@@ -16,6 +16,9 @@ use rand::Rng;
 
 use crate::clock::{ClockReading, MonotonicTime};
 
+/// Number of consecutive slow writes after which a holder on a Raft follower lets its Lease expire.
+const MAX_SLOW_WRITES: u32 = 2;
+
 /// Configuration of a leader election.
 #[derive(Clone, Debug)]
 pub struct LeaderElectionConfig {
@@ -126,6 +129,8 @@ pub struct LeaderElector {
     /// When the last successful renewal was sent, or this candidate's server stopped being the Raft leader.
     renewed_at: MonotonicTime,
     sent_at: MonotonicTime,
+    /// Number of consecutive writes that were too slow to meet the renew deadline.
+    slow_writes: u32,
     /// Since when this candidate's server is the Raft leader.
     raft_leader_since: Option<MonotonicTime>,
     /// Set when the process stops: when to give up releasing the Lease.
@@ -172,6 +177,7 @@ impl LeaderElector {
             seen: None,
             renewed_at: MonotonicTime::ZERO,
             sent_at: MonotonicTime::ZERO,
+            slow_writes: 0,
             raft_leader_since: None,
             release_deadline: None,
         }
@@ -194,6 +200,12 @@ impl LeaderElector {
         if self.is_stopped() {
             return;
         }
+        if self.state == (ElectionState::AwaitingResponse { write: true })
+            && matches!(event, ElectionEvent::Written(_) | ElectionEvent::Failed)
+        {
+            self.count_write(now.moment);
+        }
+
         match event {
             ElectionEvent::Read(lease) => self.read(lease.map(|lease| *lease), now, rng),
             ElectionEvent::Written(lease) => self.written(*lease, now, rng),
@@ -294,10 +306,22 @@ impl LeaderElector {
         Some(expiry.min(leader_since.saturating_add(options.takeover_after)))
     }
 
+    /// Counts a finished write. The deadline runs from the start of a write to the end of the next.
+    fn count_write(&mut self, now: MonotonicTime) {
+        let cycle = now.saturating_sub(self.sent_at) * 2 + self.config.retry_period;
+        if cycle >= self.config.renew_deadline {
+            self.slow_writes = self.slow_writes.saturating_add(1);
+        } else {
+            self.slow_writes = 0;
+        }
+    }
+
     /// Whether the holder must write its Lease now.
     fn needs_renewal(&self, lease: &Lease, now: MonotonicTime) -> bool {
         let Some((options, _)) = self.on_raft_leader() else {
-            return true;
+            // Late renewals let no component run here. They would only keep the Lease from the
+            // Raft leader, which has no deadline.
+            return self.config.raft_leader.is_none() || self.slow_writes < MAX_SLOW_WRITES;
         };
         self.role
             != (LeaderRole::Leader {

@@ -341,3 +341,31 @@ fn deleted_lease_ends_the_term() {
     servers.simulation.lease = None;
     assert_eq!(servers.run(3, &[0, 1, 2]), [1]);
 }
+
+#[test]
+fn holder_whose_renewals_are_too_slow_stops_renewing() {
+    let mut servers = Servers::new();
+    servers.elect(1);
+    let simulation = &mut servers.simulation;
+    let holder = &mut servers.candidates[0];
+
+    let mut writes = 0;
+    for _ in 0..100 {
+        simulation.advance(1);
+        holder.handle(
+            ElectionEvent::Timeout,
+            simulation.now(),
+            &mut simulation.rng,
+        );
+        while let Some(action) = holder.poll_action(simulation.now()) {
+            if action != ElectionAction::Read {
+                writes += 1;
+                simulation.advance(11);
+            }
+            let response = simulation.serve(action);
+            holder.handle(response, simulation.now(), &mut simulation.rng);
+        }
+    }
+    assert_eq!(writes, MAX_SLOW_WRITES);
+    assert_eq!(servers.run(20, &[0, 1, 2]), [1]);
+}
