@@ -43,31 +43,30 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const HTTP2_PROTOCOL: &[u8] = b"h2";
 
 /// Returns a client for the server in the configuration. Must be called within a runtime.
+/// `tcp_timeout` limits the part of connecting that the kernel of the server answers.
 pub(crate) fn new_client(
     config: &kube::Config,
     routes: Option<&Routes>,
+    tcp_timeout: Option<Duration>,
 ) -> Result<kube::Client, ConnectError> {
     if config.proxy_url.is_some() {
         // kube-client supports some proxies, and returns an error for others.
         return Ok(kube::Client::try_from(config.clone())?);
     }
-    let requests = connections(
-        config,
-        tcp(MAX_PROBES, Some(TCP_USER_TIMEOUT)),
-        IDLE_TIMEOUT,
-        routes.cloned(),
-    )?;
+
+    let mut request_tcp = tcp(MAX_PROBES, Some(TCP_USER_TIMEOUT));
+    request_tcp.set_connect_timeout(tcp_timeout);
+    let mut stream_tcp = tcp(MAX_STREAM_PROBES, None);
+    stream_tcp.set_connect_timeout(tcp_timeout);
+
+    let requests = connections(config, request_tcp.clone(), IDLE_TIMEOUT, routes.cloned())?;
     // Streams have no read and write timeouts, because programs in containers may be silent for hours.
     let mut stream_config = config.clone();
     (stream_config.read_timeout, stream_config.write_timeout) = (None, None);
-    let streams = connections(
-        &stream_config,
-        tcp(MAX_STREAM_PROBES, None),
-        IDLE_TIMEOUT,
-        routes.cloned(),
-    )?;
+    let streams = connections(&stream_config, stream_tcp, IDLE_TIMEOUT, routes.cloned())?;
     let watch_config = Arc::new(config.clone());
-    let watches = WatchConnections::new(move || connect_http2(watch_config.clone()));
+    let watches =
+        WatchConnections::new(move || connect_http2(watch_config.clone(), request_tcp.clone()));
     let pools = Arc::new((requests, streams, watches));
     let send = tower::service_fn(move |mut request: Request<Body>| {
         let pools = pools.clone();
@@ -132,7 +131,10 @@ fn connections(
 }
 
 /// Opens a connection for watches. Returns `None` if the server does not support HTTP/2.
-async fn connect_http2(config: Arc<kube::Config>) -> Result<Option<Sender>, BoxError> {
+async fn connect_http2(
+    config: Arc<kube::Config>,
+    mut tcp: HttpConnector,
+) -> Result<Option<Sender>, BoxError> {
     if config.cluster_url.scheme() != Some(&Scheme::HTTPS) {
         return Ok(None);
     }
@@ -143,7 +145,6 @@ async fn connect_http2(config: Arc<kube::Config>) -> Result<Option<Sender>, BoxE
     let name = ServerName::try_from(name)?;
     let mut tls = config.rustls_client_config()?;
     tls.alpn_protocols = vec![HTTP2_PROTOCOL.to_vec(), b"http/1.1".to_vec()];
-    let mut tcp = tcp(MAX_PROBES, Some(TCP_USER_TIMEOUT));
     tcp.set_nodelay(true);
     let url = config.cluster_url.clone();
     let connect = async move {
@@ -234,7 +235,7 @@ mod tests {
         let mut config = kube::Config::new(url.parse().expect("a URL"));
         config.read_timeout = Some(Duration::from_millis(50));
         crate::credentials::install_crypto_provider();
-        let client = new_client(&config, None).expect("a client");
+        let client = new_client(&config, None, None).expect("a client");
         let request = Request::get("/").body(Body::empty()).expect("a request");
         let response = tokio::time::timeout(default_timeout(), client.send(request)).await;
         assert!(response.expect("the request times out").is_err());

@@ -1,5 +1,13 @@
-//! Failover between the servers of a cluster: if a server is unreachable, the next one is used.
+//! Failover between the servers of a cluster (ADR 094).
+//!
+//! New requests go to the next server if a server is unreachable, or says that it is not current.
+//!
+//! A stopped process says nothing, and keeps its connections open. So after a slow request, the
+//! client probes all servers. A server is *silent* if it answers no probe while another server
+//! answers several. The client *leaves* a silent server: its watches there end, reads are repeated
+//! elsewhere, and writes fail. The only server is never left, nor are servers that are all slow.
 
+use std::collections::{BTreeSet, HashMap};
 use std::error::Error as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,21 +20,41 @@ use http::{Request, Response, StatusCode, Uri};
 use kube::client::Body;
 use kube::config::AuthInfo;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::availability::Availability;
-use crate::routes::Routes;
+use crate::routes::{RouteHistory, Routes};
 use crate::watch_connection::ConnectFailed;
 use crate::{ConnectError, request_metrics};
 
-/// Timeout for connecting to a server, if there are several.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of the TCP handshake, if there are several servers. A kernel answers it at any load.
+const TCP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for connecting, including the TLS handshake, if there are several servers.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Time without a response after which the client looks for silent servers.
+const SLOW_RESPONSE: Duration = Duration::from_secs(2);
+/// Number of further probes that the fastest server must answer before other servers are silent.
+const CONFIRMATIONS: usize = 4;
+/// Pause before each of these probes.
+const CONFIRMATION_PAUSE: Duration = Duration::from_millis(250);
+/// Time after which a search for silent servers ends without a result.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Header with which a server that is not current refuses a request. The request had no effect.
+const NOT_CURRENT_HEADER: &str = "orlop-not-current";
+/// Number of times that a client with routes repeats such a request. Each refusal closes only one
+/// of its idle connections to that server.
+const ROUTE_RETRIES: usize = 8;
 
 /// If a caller cancels a request after waiting this long without a response, the server counts as faulty and the next
 /// server is used. An earlier cancellation does not count against the server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time that a request from before the return of a server has left. It may wait for a connection that is lost, or for the
-/// kernel's next attempt to connect.
+/// Minimum time that a request from before the end of an outage has left. It may wait for a
+/// connection that is lost, or for the kernel's next attempt to connect.
 const TIMEOUT_AFTER_RETURN: Duration = Duration::from_secs(1);
 
 /// Object that probes read. Unlike a health check, a read succeeds only if the servers have a quorum.
@@ -46,7 +74,16 @@ pub(crate) struct ServerPool {
     /// Value of [`RESPONSE_TIMEOUT`], which tests change.
     response_timeout: Duration,
     pub(crate) availability: Availability,
+    route_history: Arc<RouteHistory>,
+    /// Next departure from each server that is in use.
+    departures: Mutex<HashMap<Uri, Departure>>,
+    /// Starts a search for silent servers.
+    suspicion: Notify,
 }
+
+/// Signal that the client leaves a server. Each response has it as an extension.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Departure(pub(crate) CancellationToken);
 
 /// Request to a server. If it fails, later requests go to the next server.
 struct RequestAttempt<'a> {
@@ -63,17 +100,26 @@ struct RequestAttempt<'a> {
 impl ServerPool {
     /// Creates a pool with the server in the configuration.
     pub(crate) fn new(config: kube::Config, routes: Option<Routes>) -> Result<Self, ConnectError> {
+        let route_history = Arc::new(RouteHistory::default());
+        let routes = routes.map(|routes| route_history.clone().track(routes));
         let servers = connect(
             &config,
             std::slice::from_ref(&config.cluster_url),
             routes.as_ref(),
         )?;
-        Ok(Self::from_servers(config, routes, servers, 0))
+        Ok(Self::from_servers(
+            config,
+            routes,
+            route_history,
+            servers,
+            0,
+        ))
     }
 
     fn from_servers(
         config: kube::Config,
         routes: Option<Routes>,
+        route_history: Arc<RouteHistory>,
         servers: Servers,
         current: usize,
     ) -> Self {
@@ -84,6 +130,9 @@ impl ServerPool {
             current: AtomicUsize::new(current),
             response_timeout: RESPONSE_TIMEOUT,
             availability: Availability::default(),
+            route_history,
+            departures: Mutex::default(),
+            suspicion: Notify::new(),
         }
     }
 
@@ -107,8 +156,15 @@ impl ServerPool {
     /// Returns a pool for each server. They share the connections of this pool.
     pub(crate) fn split(&self) -> Vec<Self> {
         let config = self.config.lock();
-        let pool =
-            |server| Self::from_servers(config.clone(), self.routes.clone(), vec![server], 0);
+        let pool = |server| {
+            Self::from_servers(
+                config.clone(),
+                self.routes.clone(),
+                self.route_history.clone(),
+                vec![server],
+                0,
+            )
+        };
         self.servers.load().iter().cloned().map(pool).collect()
     }
 
@@ -120,6 +176,7 @@ impl ServerPool {
         Ok(Self::from_servers(
             config,
             self.routes.clone(),
+            self.route_history.clone(),
             servers,
             self.current.load(Ordering::Relaxed),
         ))
@@ -167,6 +224,7 @@ impl ServerPool {
             .iter()
             .position(|(url, _)| *url == current_url)
             .unwrap_or(0);
+        self.departures.lock().retain(|url, _| urls.contains(url));
         self.servers.store(Arc::new(next));
         self.current.store(index, Ordering::Relaxed);
         Ok(())
@@ -186,6 +244,57 @@ impl ServerPool {
             });
         if let Some(index) = found {
             self.current.store(index, Ordering::Relaxed);
+        }
+        self.suspicion.notify_one();
+    }
+
+    /// Observes the availability of the servers and leaves silent servers, until it is dropped.
+    pub(crate) async fn monitor(&self) {
+        tokio::join!(
+            self.availability.monitor(|| self.probe()),
+            self.follow_suspicions()
+        );
+    }
+
+    async fn follow_suspicions(&self) {
+        loop {
+            self.suspicion.notified().await;
+            if timeout(SEARCH_TIMEOUT, self.leave_silent_servers())
+                .await
+                .is_err()
+            {
+                tracing::debug!("all API servers are slow; leaving none of them");
+            }
+            sleep(self.availability.scaled(SLOW_RESPONSE)).await;
+        }
+    }
+
+    async fn leave_silent_servers(&self) {
+        let servers = self.servers.load_full();
+        if servers.len() < 2 {
+            return;
+        }
+        let Some((fastest, silent)) = find_silent(&servers).await else {
+            return;
+        };
+
+        for index in silent {
+            let (url, _) = &servers[index];
+            // The list may have been replaced during the probes.
+            let latest = self.servers.load();
+            if self.current().0 == *url
+                && let Some(next) = latest
+                    .iter()
+                    .position(|(url, _)| *url == servers[fastest].0)
+            {
+                self.current.store(next, Ordering::Relaxed);
+            }
+
+            let departure = self.departures.lock().remove(url);
+            if let Some(departure) = departure {
+                departure.0.cancel();
+                tracing::info!(target: "orlop::process", %url, "left an API server that does not answer");
+            }
         }
     }
 
@@ -211,8 +320,8 @@ impl ServerPool {
     pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let mut returns = self.availability.returns();
         let outdated = async {
-            returns.next().await;
-            tokio::time::sleep(TIMEOUT_AFTER_RETURN).await;
+            returns.next_after_loss().await;
+            sleep(self.availability.scaled(TIMEOUT_AFTER_RETURN)).await;
         };
         tokio::select! {
             biased;
@@ -228,6 +337,10 @@ impl ServerPool {
         let servers = self.servers.load_full();
         let (parts, mut body) = request.into_parts();
         let mut attempts_left = servers.len();
+        if self.routes.is_some() {
+            attempts_left += ROUTE_RETRIES;
+        }
+
         loop {
             attempts_left -= 1;
             let mut attempt = RequestAttempt::new(self);
@@ -237,7 +350,15 @@ impl ServerPool {
             } else {
                 None
             };
-            let response = client.send(Request::from_parts(parts.clone(), body)).await;
+            let departure = self
+                .departures
+                .lock()
+                .entry(url.clone())
+                .or_default()
+                .clone();
+            let request = Request::from_parts(parts.clone(), body);
+            let response = self.send_until_departure(client, request, &departure).await;
+
             // Error ignored: only for the metrics; the response is handled below.
             let status = response.as_ref().ok().map(Response::status);
             request_metrics::record(&parts.method, url.authority(), status, attempt.sent_at);
@@ -249,14 +370,50 @@ impl ServerPool {
                 Err(_) => false,
             });
             drop(attempt);
-            match (response, body_copy) {
-                (Err(error), Some(body_copy)) if is_connect_error(&error) => {
-                    tracing::debug!(%error, %url, "cannot connect; trying the next server");
+
+            let may_repeat = match &response {
+                Ok(response) => response.headers().contains_key(NOT_CURRENT_HEADER),
+                Err(error) if is_connect_error(error) => {
+                    tracing::debug!(%error, %url, "cannot connect");
+                    servers.len() > 1
+                }
+                Err(_) => departure.0.is_cancelled() && parts.method.is_safe(),
+            };
+            match body_copy {
+                Some(body_copy) if may_repeat => {
+                    tracing::debug!(%url, "the request had no effect; trying the next server");
+                    self.route_history.avoid_last_used();
                     body = body_copy;
                 }
-                (response, _) => return response,
+                _ => return response,
             }
         }
+    }
+
+    /// Sends a request to one server, and gives up if the client leaves that server.
+    async fn send_until_departure(
+        &self,
+        client: &kube::Client,
+        request: Request<Body>,
+        departure: &Departure,
+    ) -> Result<Response<Body>, kube::Error> {
+        let mut sending = std::pin::pin!(client.send(request));
+        let mut patience = SLOW_RESPONSE;
+        let mut response = loop {
+            tokio::select! {
+                biased;
+                response = &mut sending => break response?,
+                () = departure.0.cancelled() => {
+                    let reason = "the API server does not answer; another server is used now";
+                    return Err(kube::Error::Service(reason.into()));
+                }
+                () = sleep(patience) => self.suspicion.notify_one(),
+            }
+            patience = patience.saturating_mul(2);
+        };
+
+        response.extensions_mut().insert(departure.clone());
+        Ok(response)
     }
 }
 
@@ -293,6 +450,40 @@ impl Drop for RequestAttempt<'_> {
     }
 }
 
+/// Returns the indexes of the fastest server and of the silent servers. Returns `None` if all
+/// servers answer, or if no server answers reliably.
+async fn find_silent(servers: &[(Uri, kube::Client)]) -> Option<(usize, BTreeSet<usize>)> {
+    let mut probes = FuturesUnordered::new();
+    for (index, (_, client)) in servers.iter().enumerate() {
+        probes.push(is_available(index, client.clone()));
+    }
+    let fastest = loop {
+        if let Some(index) = probes.next().await? {
+            break index;
+        }
+    };
+
+    // The answers of the fastest server are the clock, so slow hosts get more time.
+    let mut confirmation = std::pin::pin!(async {
+        for _ in 0..CONFIRMATIONS {
+            sleep(CONFIRMATION_PAUSE).await;
+            is_available(fastest, servers[fastest].1.clone()).await?;
+        }
+        Some(fastest)
+    });
+
+    let mut silent: BTreeSet<usize> = (0..servers.len()).collect();
+    silent.remove(&fastest);
+    while !silent.is_empty() {
+        tokio::select! {
+            biased;
+            Some(answer) = probes.next() => silent.retain(|index| Some(*index) != answer),
+            confirmed = &mut confirmation => return Some((confirmed?, silent)),
+        }
+    }
+    None
+}
+
 /// Returns `index` if the server answers a read.
 async fn is_available(index: usize, client: kube::Client) -> Option<usize> {
     let request = Request::get(PROBE_PATH).body(Body::empty()).ok()?;
@@ -321,12 +512,14 @@ fn connect(
         config.cluster_url = url.clone();
         // Only the caller can decide whether to retry: a write with an unknown outcome must not be repeated blindly.
         config.default_retry = false;
+        let mut tcp_timeout = None;
         if urls.len() > 1 {
+            tcp_timeout = Some(TCP_TIMEOUT);
             config.connect_timeout = Some(CONNECT_TIMEOUT);
         }
         Ok((
             url.clone(),
-            crate::connection_pool::new_client(&config, routes)?,
+            crate::connection_pool::new_client(&config, routes, tcp_timeout)?,
         ))
     };
     urls.iter().map(client).collect()
@@ -478,6 +671,30 @@ mod tests {
             response.expect("in time").expect("an answer").status(),
             StatusCode::OK
         );
+    }
+
+    #[tokio::test]
+    async fn write_is_repeated_if_the_server_is_not_current() {
+        let refusal = "503 Service Unavailable\r\norlop-not-current: true";
+        let pool = pool(&[server(refusal).await, server("200 OK").await]).await;
+        let response = pool.send(request()).await.expect("an answer");
+        assert_eq!(response.status(), StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn only_reads_are_repeated_after_leaving_a_silent_server() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+        let silent = format!("http://{}", listener.local_addr().expect("address"));
+        let pool = pool(&[silent, server("200 OK").await]).await;
+
+        let read = Request::get("/x").body(Body::empty()).expect("a request");
+        let (read, write, ()) = tokio::join!(
+            pool.send(read),
+            pool.send(request()),
+            pool.leave_silent_servers()
+        );
+        assert_eq!(read.expect("an answer").status(), StatusCode::OK);
+        assert!(write.is_err());
     }
 
     #[tokio::test]

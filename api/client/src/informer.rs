@@ -33,7 +33,8 @@ use crate::Client;
 use crate::disk_cache::DiskCache;
 use crate::params::ListParams;
 
-/// A watch without a line for this long has lost its server, because servers send a bookmark about once a minute.
+/// Time without a line after which a watch is opened again. Servers send a bookmark about once a
+/// minute. This only starts a retry: a server that is not current ends its watches (ADR 094).
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// `Accept` header for the peer view of Nodes. Servers ignore parameters that they do not know.

@@ -1,15 +1,19 @@
 //! Several routes to the API of one cluster. They are tried with staggered starts, as in Happy Eyeballs (RFC 8305), and
 //! the first one that completes a TLS handshake is used. So a request is never sent twice, or to another cluster.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use http::Uri;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tower::BoxError;
+
+/// Head start of the other routes after a server has said that it is not current.
+const AVOIDANCE: Duration = Duration::from_secs(5);
 
 /// Function that returns the routes for a new connection, in the order in which they are tried.
 pub type Routes = Arc<dyn Fn() -> Vec<Route> + Send + Sync>;
@@ -30,6 +34,72 @@ type Attempt<T> = BoxFuture<'static, Result<T, BoxError>>;
 
 /// Function that opens a verified connection to a URL.
 type Open<T> = Arc<dyn Fn(Uri) -> Attempt<T> + Send + Sync>;
+
+/// Record of the route in use, so that new connections can avoid its server.
+#[derive(Default)]
+pub(crate) struct RouteHistory {
+    last_used: Mutex<Option<Uri>>,
+    /// URL that is not tried before the given time.
+    avoided: Mutex<Option<(Uri, Instant)>>,
+}
+
+// === impl RouteHistory ===
+
+impl RouteHistory {
+    /// Returns routes that record their use here, and that wait while they are avoided.
+    pub(crate) fn track(self: Arc<Self>, routes: Routes) -> Routes {
+        Arc::new(move || {
+            let track = |route| self.clone().track_route(route);
+            routes().into_iter().map(track).collect()
+        })
+    }
+
+    fn track_route(self: Arc<Self>, route: Route) -> Route {
+        let Route {
+            delay,
+            timeout,
+            url,
+            on_use,
+        } = route;
+        let avoided = self.avoided.lock().clone();
+        let resolved = Arc::new(OnceLock::<Uri>::new());
+        let used = resolved.clone();
+
+        let url = async move {
+            let url = url.await?;
+            if let Some((avoided, until)) = avoided
+                && avoided == url
+            {
+                tokio::time::sleep_until(until.into()).await;
+            }
+            Ok::<_, std::io::Error>(resolved.get_or_init(|| url).clone())
+        };
+        let on_use = move || {
+            *self.last_used.lock() = used.get().cloned();
+            on_use();
+        };
+        Route {
+            delay,
+            timeout,
+            url: url.boxed(),
+            on_use: Box::new(on_use),
+        }
+    }
+
+    /// Avoids the route of the latest connection. Only the first of several refusals counts,
+    /// because the latest connection may already lead to another server.
+    pub(crate) fn avoid_last_used(&self) {
+        let now = Instant::now();
+        let last_used = self.last_used.lock().clone();
+        let mut avoided = self.avoided.lock();
+        if avoided
+            .as_ref()
+            .is_none_or(|(_, until)| *until + AVOIDANCE <= now)
+        {
+            *avoided = last_used.map(|url| (url, now + AVOIDANCE));
+        }
+    }
+}
 
 /// Returns the first connection that succeeds, or else the first error.
 pub(crate) fn connect<T: Send + 'static>(routes: Vec<Route>, open: Open<T>) -> Attempt<T> {

@@ -255,8 +255,9 @@ impl Client {
             .map_or(Ok(()), |network| network.set_servers(urls))
     }
 
-    /// Sends later requests to a server whose `HOST:PORT` is preferred, if there is one. Does nothing for in-process
-    /// clients.
+    /// Sends later requests to a server whose `HOST:PORT` is preferred, if there is one. With
+    /// [`Client::monitor_servers`], watches and pending requests also leave each server that turns
+    /// out to be silent. Does nothing for in-process clients.
     pub fn prefer_servers(&self, is_preferred: impl Fn(&str) -> bool) {
         if let Some(network) = self.network() {
             network.prefer(is_preferred);
@@ -268,7 +269,7 @@ impl Client {
     pub fn monitor_servers(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if let Some(network) = self.network() {
-                network.availability.monitor(|| network.probe()).await;
+                network.monitor().await;
             }
         })
     }

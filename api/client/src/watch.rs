@@ -11,6 +11,7 @@ use memchr::memchr;
 use serde_json::value::RawValue;
 
 use crate::availability::Availability;
+use crate::failover::Departure;
 use crate::params::{ListParams, Query};
 use crate::watch_connection::SharedWatch;
 use crate::{Client, ClientError, ResponseBody};
@@ -29,6 +30,8 @@ pub struct LineStream {
     /// Length of the start of `buffer` that contains no line feed.
     scanned: usize,
     ended: bool,
+    /// Ends a watch when the client leaves its server.
+    departure: Departure,
 }
 
 /// Event of a watch. The object is not decoded.
@@ -50,6 +53,7 @@ impl LineStream {
             buffer: BytesMut::new(),
             scanned: 0,
             ended: false,
+            departure: Departure::default(),
         }
     }
 
@@ -61,7 +65,14 @@ impl LineStream {
     pub async fn next_batch(&mut self) -> Result<Option<Vec<Bytes>>, ClientError> {
         let mut lines = Vec::new();
         while lines.is_empty() && !self.ended {
-            let frame = self.body.frame().await;
+            let frame = tokio::select! {
+                biased;
+                frame = self.body.frame() => frame,
+                () = self.departure.0.cancelled() => {
+                    self.ended = true;
+                    return Ok(None);
+                }
+            };
             self.handle_frame(frame, &mut lines)?;
         }
         while !self.ended && lines.len() < MAX_BATCH_LINES {
@@ -201,7 +212,13 @@ impl Client {
                 let last_return = self.availability().and_then(Availability::last_return);
                 request.extensions_mut().insert(SharedWatch { last_return });
             }
-            Ok(LineStream::new(self.stream(request).await?.into_body()))
+
+            let (mut head, body) = self.stream(request).await?.into_parts();
+            let mut lines = LineStream::new(body);
+            if let Some(departure) = head.extensions.remove::<Departure>() {
+                lines.departure = departure;
+            }
+            Ok(lines)
         })
     }
 }

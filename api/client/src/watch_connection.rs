@@ -26,7 +26,8 @@ const MAX_WATCHES: u32 = 100;
 const STREAM_WINDOW: u32 = 1024 * 1024;
 /// Room for all streams, so that watches that are not read cannot block the others.
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * (MAX_WATCHES + 1);
-/// Time without data before a PING.
+/// Time without data before a PING. A PING only finds a lost connection, which is then opened
+/// again. It does not show that the server is current (ADR 094).
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of a PING. It is short, because the kernel sends no keepalive probes while the PING is unacknowledged.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(5);

@@ -25,6 +25,10 @@ pub const PAGE_SIZE: u32 = 500;
 /// A watch that ends sooner without an event counts as a failure, so that the client does not reconnect too often.
 const MIN_WATCH_DURATION: Duration = Duration::from_secs(1);
 
+/// Duration of a watch after which earlier failures are forgotten. Otherwise a collection that
+/// rarely changes would wait longer after each failover.
+const STABLE_WATCH_DURATION: Duration = Duration::from_secs(20);
+
 /// Input of a [`Reflector`].
 #[derive(Debug)]
 pub enum ReflectorEvent {
@@ -231,6 +235,9 @@ impl Reflector {
                 self.list_failed(&error, now, rng)
             }
             (ReflectorEvent::Failed(error), &ReflectorState::Watching { since, events }) => {
+                if now.saturating_sub(since) >= STABLE_WATCH_DURATION {
+                    self.backoff.reset();
+                }
                 match error {
                     // Only a list can catch up, as after a list whose continue token has expired.
                     ReflectorError::Expired => self.list_failed(&error, now, rng),

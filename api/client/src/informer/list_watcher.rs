@@ -72,7 +72,7 @@ impl ListWatcher {
                 }) => {
                     let next = tokio::select! {
                         biased;
-                        () = returns.next() => None,
+                        () = returns.next_after_loss() => None,
                         next = self.watch(resource_version, timeout, &mut rng) => Some(next),
                     };
                     next.unwrap_or_else(|| {

@@ -239,7 +239,7 @@ async fn watch_uses_http1_without_http2() {
     let url = format!("http://{}", listener.local_addr().expect("address"));
     crate::credentials::install_crypto_provider();
     let config = kube::Config::new(url.parse().expect("a URL"));
-    let client = crate::connection_pool::new_client(&config, None).expect("a client");
+    let client = crate::connection_pool::new_client(&config, None, None).expect("a client");
     let shared = SharedWatch { last_return: None };
     let request = Request::get("/quiet")
         .extension(shared)
