@@ -15,13 +15,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use apiserver_core::freshness::REFUSAL_HEADER;
 use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::restored_cluster::Origin;
 use apiserver_core::revocation::Revocation;
 use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use hosthttp::rare_event;
-use http::{Method, Request, Response, Version, header};
+use http::{HeaderValue, Method, Request, Response, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -32,7 +33,7 @@ use proto::tunnel::tunnel_server::TunnelServer;
 use rustls::pki_types::CertificateDer;
 use store::{CallerId, PEER_PROTOCOL};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::server::TlsStream;
 use tower::Service as _;
 
@@ -466,12 +467,15 @@ impl ConnectionAcceptor {
         let state = self.state.clone();
         let peer = Arc::new(peer);
         let http2 = self.protocols.http2(&peer);
+        let refused = Arc::new(Notify::new());
+        let on_refusal = refused.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {
             if let Some(address) = address {
                 request.extensions_mut().insert(address);
             }
             let state = state.clone();
             let peer = peer.clone();
+            let on_refusal = on_refusal.clone();
             // With HTTP/2, hyper would send a body even in the response to a HEAD request.
             let omits_body = is_http2 && request.method() == Method::HEAD;
 
@@ -480,6 +484,16 @@ impl ConnectionAcceptor {
                 let mut response = route(&state, &peer, origin, request).await;
                 if omits_body {
                     *response.body_mut() = ServerBody::empty();
+                }
+
+                // A client behind a Service needs a new connection to reach another server.
+                if response.headers().contains_key(REFUSAL_HEADER) {
+                    if is_http2 {
+                        on_refusal.notify_one();
+                    } else {
+                        let close = HeaderValue::from_static("close");
+                        response.headers_mut().insert(header::CONNECTION, close);
+                    }
                 }
                 Ok::<_, Infallible>(response)
             })
@@ -494,6 +508,7 @@ impl ConnectionAcceptor {
             tokio::select! {
                 () = self.state.wait_for_shutdown_delay() => {}
                 () = sessions::revoked(session) => {}
+                () = refused.notified() => {}
             }
         }));
 

@@ -21,22 +21,23 @@ use apiserver_core::aggregator::discovered;
 use apiserver_core::authn::{self, TokenError, impersonation};
 use apiserver_core::authz::{AuthzAttributes, check_audited};
 use apiserver_core::errors::{self, ApiError};
-use apiserver_core::heartbeats;
 use apiserver_core::node_keys::NodeAccess;
 use apiserver_core::request::RequestVerb;
 use apiserver_core::revocation::{Revocation, Token};
 use apiserver_core::{ParsedRequest, RequestInfo, Response as CoreResponse, User};
+use apiserver_core::{freshness, heartbeats};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
 use jiff::Timestamp;
+use store::CommitError;
 use tracing::Instrument as _;
 
 use crate::admin_handlers;
 use crate::explanations;
 use crate::health::{self, HealthChecks};
-use crate::http_response::IntoHttp as _;
+use crate::http_response::{IntoHttp as _, commit_failure};
 use crate::request_body::{BodyReadError, collect};
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
@@ -128,10 +129,24 @@ impl ServerState {
             method = %request.method(),
             path = %request.uri().path()
         );
-        let mut response = self
-            .serve_request(request, peer, &mut audited)
-            .instrument(span)
-            .await;
+
+        // A stalled server still reports on itself. Other requests would wait for its store.
+        let path = request.uri().path();
+        let needs_store = !health::is_health_path(path) && !path.starts_with("/metrics");
+        if needs_store && self.hub.is_stalled() {
+            return freshness::refusal().into_http();
+        }
+
+        let is_read = request.method().is_safe();
+        let mut response = tokio::select! {
+            biased;
+            response = self.serve_request(request, peer, &mut audited).instrument(span) => response,
+            () = self.hub.stalled(), if needs_store => if is_read {
+                freshness::refusal().into_http()
+            } else {
+                commit_failure(&CommitError::Unknown).into_http()
+            },
+        };
 
         if let Some(audited) = &audited {
             Box::pin(self.audit_response(audited, &mut response)).await;

@@ -530,10 +530,8 @@ fn observe_store(
     let hub = WatchHub::new(Box::new(store.clone()), snapshot.revision());
     let forwarding = hub.clone().forward_events(receiver);
     tasks.spawn(stop.clone().run_until_cancelled_owned(forwarding));
-    tasks.spawn(
-        hub.clone()
-            .follow_leadership(store.leadership(), stop.clone()),
-    );
+    let checking = hub.clone().follow_freshness(store.clone());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(checking));
     (derived, hub)
 }
 

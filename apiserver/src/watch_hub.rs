@@ -11,7 +11,7 @@
 //! There are no gaps and no duplicates: a watch first subscribes, then reads the history up to the
 //! newest event, and then skips the events of the hub that it has already read.
 //!
-//! Watches are only served while there is a leader. Without one, there are no new events.
+//! Watches are only served while the server is current. Otherwise they would miss events.
 
 use std::{
     collections::HashMap,
@@ -21,6 +21,7 @@ use std::{
     },
 };
 
+use apiserver_core::freshness::Freshness;
 use apiserver_core::plan_types::watch_events::{WatchEventType, changes_crd, shared_line};
 use apiserver_core::response::encoder::SharedEncoding;
 use apiserver_core::{WatchPlan, json_scan, node_peer, storage_keys};
@@ -28,11 +29,12 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use store_core::history::EventsSince;
 use store_core::{KvChange, KvEvent};
+use tokio::sync::watch;
 
 use crate::watch_hub::watch_queue::WatchQueue;
 
 mod delivery;
-mod leader_loss;
+mod freshness;
 mod watch_queue;
 mod watcher;
 
@@ -59,9 +61,9 @@ pub(crate) enum WatchError {
         content_type: &'static str,
         line: Bytes,
     },
-    /// There is no leader, and therefore no new events.
-    #[error("this server knows no leader and cannot serve watches; retry, or use another server")]
-    NoLeader,
+    /// The server may be missing events.
+    #[error("this server is not current")]
+    NotCurrent,
 }
 
 /// Source of events from before a watch has subscribed.
@@ -81,6 +83,7 @@ pub(crate) struct WatchHub {
     subscriptions: Mutex<Subscriptions>,
     /// All events up to this revision have been delivered.
     delivered: AtomicU64,
+    freshness: watch::Sender<Freshness>,
 }
 
 /// Topic that a watch subscribes to.
@@ -106,7 +109,7 @@ struct Subscriptions {
     by_crd: HashMap<Bytes, WatchQueues>,
     /// Number of node topics. Pods are only parsed if there are any.
     node_topics: usize,
-    /// Whether watches are suspended, because there is no leader.
+    /// Whether watches are suspended, because the server is not current.
     is_suspended: bool,
 }
 
@@ -141,6 +144,7 @@ impl WatchHub {
             history,
             subscriptions: Mutex::default(),
             delivered: AtomicU64::new(revision),
+            freshness: watch::Sender::default(),
         })
     }
 
@@ -166,7 +170,7 @@ impl WatchHub {
 
         let mut subscriptions = self.subscriptions.lock();
         if subscriptions.is_suspended {
-            return Err(WatchError::NoLeader);
+            return Err(WatchError::NotCurrent);
         }
         subscriptions.add(topic.clone(), crd_key.clone(), queue.clone());
         drop(subscriptions);

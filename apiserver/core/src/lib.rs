@@ -21,6 +21,7 @@ pub mod denials;
 mod discovery;
 pub mod fencing;
 pub mod flow_control;
+pub mod freshness;
 pub mod heartbeats;
 pub mod history_copies;
 pub mod id_generator;

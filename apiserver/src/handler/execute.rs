@@ -17,6 +17,7 @@ use api::kinds;
 use api::status::Status;
 use api::work::{self, LimitExceeded};
 use apiserver_core::errors::{self, ApiError};
+use apiserver_core::freshness;
 use apiserver_core::plan_types::explain_plan::ExplainPlan;
 use apiserver_core::request::continue_token;
 use apiserver_core::{
@@ -687,7 +688,7 @@ fn watch_response(content_type: &'static str, lines: Bytes) -> Response<ServerBo
 fn watch_error(error: WatchError) -> Response<ServerBody> {
     match error {
         WatchError::Expired { content_type, line } => watch_response(content_type, line),
-        WatchError::NoLeader => ApiError::from(Status::unavailable(error.to_string())).into_http(),
+        WatchError::NotCurrent => freshness::refusal().into_http(),
     }
 }
 

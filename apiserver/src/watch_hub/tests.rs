@@ -221,7 +221,7 @@ async fn suspended_watches_end_after_the_delivered_events() {
     assert!(next(&mut watcher).await.is_none());
     assert!(matches!(
         hub.watch(plan(1, None)),
-        Err(WatchError::NoLeader)
+        Err(WatchError::NotCurrent)
     ));
     assert!(hub.resume());
     hub.deliver(&[log.push(pod(2, "p", "a"))]);

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use proto::peer::raft_peer_server::RaftPeerServer;
 use proto::peer::{StatusRequest, StatusResponse};
 use store_core::checkpoint::CheckpointData;
@@ -389,6 +391,28 @@ impl Store {
                 peers.map(|id| self.request_status(id, StatusRequest { with_report: true }));
             let replies = futures::future::join_all(requests).await;
             replies.into_iter().map(|reply| reply?.report).collect()
+        })
+    }
+
+    /// Returns the revision of another member that answers as the leader, in about a second. Works
+    /// while the store thread of this member is blocked.
+    pub fn other_leader_revision(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async {
+            let own_id = self.inner.leadership.borrow().member;
+            let mut replies = FuturesUnordered::new();
+            for (id, _) in self.membership().iter() {
+                if id != own_id {
+                    replies.push(self.fetch_status(id));
+                }
+            }
+
+            loop {
+                if let Some(reply) = replies.next().await?
+                    && reply.leader == reply.member
+                {
+                    return Some(reply.revision);
+                }
+            }
         })
     }
 
