@@ -252,6 +252,8 @@ pub const CSI_NODE: &Kind = &storage::csi_node::KIND;
 pub const DAEMON_SET: &Kind = &apps::daemon_set::KIND;
 /// Deployment.
 pub const DEPLOYMENT: &Kind = &apps::deployment::KIND;
+/// EndpointSlice.
+pub const ENDPOINT_SLICE: &Kind = &discovery::endpoint_slice::KIND;
 /// Ingress.
 pub const INGRESS: &Kind = &networking::ingress::KIND;
 /// IngressClass.

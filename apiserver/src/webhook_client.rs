@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::error::Error;
 use std::sync::Arc;
+use std::time::Instant;
 
 use apiserver_core::webhook_calls::{
     WebhookCall, WebhookCalls, WebhookError, WebhookResponse, WebhookRoute,
@@ -22,8 +23,10 @@ use parking_lot::Mutex;
 use crate::cert_verifier;
 use crate::tunnel::TunnelRegistry;
 use connector::WebhookConnector;
+use silence::SilentWebhooks;
 
 pub(crate) mod connector;
+mod silence;
 
 /// Maximum number of concurrent webhook calls per API request.
 const MAX_INFLIGHT_CALLS: usize = 16;
@@ -38,6 +41,7 @@ const MAX_ERROR_BYTES: usize = 1024;
 #[derive(Default)]
 pub(crate) struct WebhookClients {
     pools: Mutex<HashMap<PoolKey, Arc<WebhookPool>>>,
+    silent: Mutex<SilentWebhooks>,
 }
 
 /// Webhooks share connections if they have the same host and port, the same CA bundle and the same
@@ -86,12 +90,20 @@ impl WebhookClients {
         let call_error =
             |reason: String| WebhookError::Call(format!("Post {:?}: {reason}", call.url));
 
+        let timeout = self
+            .silent
+            .lock()
+            .begin_call(&call.url, call.timeout, Instant::now());
         let request = self.post(tunnels, call, call.body(&uid));
-        let (status, body) = match tokio::time::timeout(call.timeout, request).await {
+        let (status, body) = match tokio::time::timeout(timeout, request).await {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => return Err(call_error(hosthttp::with_causes(&*error))),
-            Err(_) => return Err(call_error("context deadline exceeded".to_owned())),
+            Err(_) => {
+                self.silent.lock().record_timeout(&call.url);
+                return Err(call_error("context deadline exceeded".to_owned()));
+            }
         };
+        self.silent.lock().record_response(&call.url);
 
         if !status.is_success() {
             return Err(WebhookError::Call(error_message(status, &body)));

@@ -311,6 +311,11 @@ fn webhooks_mutate_and_reject_objects() {
 }
 
 #[test]
+fn failed_webhook_does_not_stop_its_own_recovery() {
+    check(include_str!("fixtures/self_healing.txt"));
+}
+
+#[test]
 fn webhooks_apply_to_all_kinds_of_writes() {
     check(include_str!("fixtures/webhook_verbs.txt"));
 }

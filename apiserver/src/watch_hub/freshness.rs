@@ -89,7 +89,6 @@ impl WatchHub {
         }
         self.freshness.send_replace(freshness);
 
-        // The log comes last, because it may be on the disk that hangs.
         if freshness == Freshness::Current {
             self.resume();
             tracing::info!(target: "orlop::process", "this server is current again");

@@ -13,6 +13,7 @@ pub(super) mod admission_request;
 pub(super) mod evaluate;
 pub(super) mod params;
 pub(super) mod reinvocation;
+mod self_healing;
 pub(super) mod versions;
 pub(super) mod webhook;
 
@@ -64,6 +65,7 @@ impl<'a> Matcher<'a> {
         object: &Value,
     ) -> Option<&Resource> {
         if is_excluded(self.call.resource)
+            || self.is_component_lease()
             || !constraints.selects(&self.attributes, object, &self.namespace)
         {
             return None;

@@ -78,7 +78,7 @@ fn call_webhook(
         match response.and_then(|response| Ok((response, parse_patch(response)?))) {
             Ok(parsed) => parsed,
             Err(error) => {
-                apply_failure_policy(hook, &error)?;
+                apply_failure_policy(matcher, hook, &object, &error)?;
                 matcher.call.audit.add(
                     format_args!("failed-open.{MUTATION_PREFIX}{audit_key_suffix}"),
                     &hook.name,

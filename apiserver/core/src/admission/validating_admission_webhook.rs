@@ -47,7 +47,7 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         let verdict = match response {
             Ok(response) => check_allowed(matcher.call, hook, response),
             Err(error) => {
-                let verdict = apply_failure_policy(hook, &error);
+                let verdict = apply_failure_policy(&matcher, hook, object, &error);
                 if verdict.is_ok() {
                     matcher
                         .call

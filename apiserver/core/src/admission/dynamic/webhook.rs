@@ -1,6 +1,8 @@
 //! What mutating and validating webhooks share: match conditions, the call, and the checks of the
 //! response.
 
+use std::time::Duration;
+
 use api::admission_policy::CompiledPolicy;
 use api::status::Status;
 use http::StatusCode;
@@ -13,6 +15,9 @@ use crate::cluster_state::admission_webhooks::AdmissionWebhook;
 use crate::errors;
 use crate::response::Response;
 use crate::webhook_calls::{ReviewKind, WebhookCall, WebhookError};
+
+/// Maximum timeout of the call for a recovery write. A node gives up some reports after seconds.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State of a webhook call.
 pub(crate) enum CallState<'a> {
@@ -91,7 +96,12 @@ impl<'a> Matcher<'a> {
             return Err(WebhookError::Call(why.to_owned()));
         }
 
-        let target = hook.client.target(self.call.state.snapshot, hook.timeout)?;
+        let timeout = if self.is_recovery_write(hook, &objects.object) {
+            hook.timeout.min(RECOVERY_TIMEOUT)
+        } else {
+            hook.timeout
+        };
+        let target = hook.client.target(self.call.state.snapshot, timeout)?;
         let mut request =
             admission_request::build_request(self.call, &self.attributes, objects.resource);
         request.insert("object".to_owned(), objects.object);
@@ -104,12 +114,15 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// Handles a failed call: rejects the request unless the failure policy is `Ignore`.
+/// Handles a failed call: rejects the request unless the failure policy is `Ignore`, or the request
+/// is a recovery write.
 pub(crate) fn apply_failure_policy(
+    matcher: &Matcher<'_>,
     hook: &AdmissionWebhook,
+    object: &Value,
     error: &WebhookError,
 ) -> Result<(), ApiError> {
-    if hook.ignore_failures {
+    if hook.ignore_failures || matcher.is_recovery_write(hook, object) {
         return Ok(());
     }
     let why = format!("failed calling webhook {:?}: {error}", hook.name);
