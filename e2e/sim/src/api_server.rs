@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use apiserver_core::freshness::{self, Freshness};
 use apiserver_core::request::RequestVerb;
 use apiserver_core::{
     ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch, DeletionCursor,
@@ -68,6 +69,9 @@ pub async fn handle_request(
     if !server.is_ready() {
         return unavailable("the server is not ready");
     }
+    if server.freshness() == Freshness::Stalled {
+        return respond(&freshness::refusal());
+    }
 
     let (path, query) = request
         .target
@@ -125,6 +129,9 @@ pub async fn handle_request(
                     },
                     Err(error) => return commit_failure(error),
                 }
+            }
+            RequestPlan::Watch(_) if server.freshness() != Freshness::Current => {
+                return respond(&freshness::refusal());
             }
             RequestPlan::Watch(plan) => {
                 let Some(past) = server.past(plan.after) else {
@@ -351,6 +358,7 @@ pub fn serve(cluster: &Rc<SimCluster>) {
             return;
         };
         let sim = cluster.sim.clone();
+        sim.spawn(process_id, server.clone().follow_freshness());
         sim.spawn(
             process_id,
             create_bootstrap_objects(cluster, server.clone(), process_id),

@@ -14,6 +14,7 @@ pub mod replacements;
 pub mod replicas;
 pub mod replicated_files;
 pub mod services;
+pub mod stale_watches;
 pub mod stateful_sets;
 pub mod volumes;
 pub mod watch;

@@ -53,6 +53,8 @@ pub enum Fault {
     ClockJump,
     /// A server process is paused for a while.
     Pause,
+    /// A server's disk hangs for a while. The rest of its process keeps running.
+    HungDisk,
     /// A server writes a checkpoint, regardless of the size of its log.
     Checkpoint,
     /// The leadership is transferred to another server.
@@ -84,7 +86,7 @@ pub struct FaultTargets {
     pub managers: Vec<Rc<ElectedManager>>,
 }
 
-const ALL: [Fault; 26] = [
+const ALL: [Fault; 27] = [
     Fault::Partition,
     Fault::OneWay,
     Fault::Isolate,
@@ -102,6 +104,7 @@ const ALL: [Fault; 26] = [
     Fault::BitFlip,
     Fault::ClockJump,
     Fault::Pause,
+    Fault::HungDisk,
     Fault::Checkpoint,
     Fault::Transfer,
     Fault::Join,
@@ -236,6 +239,10 @@ pub(crate) fn inject(
             sim.after(sim.between(SECOND / 10, 15 * SECOND), move || {
                 server.resume()
             });
+        }
+        Fault::HungDisk => {
+            server.stall_disk();
+            sim.after(sim.between(SECOND, 60 * SECOND), move || server.resume());
         }
         Fault::Checkpoint => server.checkpoint(),
         Fault::Transfer | Fault::Join | Fault::Leave | Fault::Replace => {

@@ -12,6 +12,7 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
+pub use self::node_failures::hang_unchecked_server;
 use crate::cluster::SimCluster;
 use crate::event_loop::{SECOND, Sim, Time, Violation};
 use crate::faults::profile::FaultProfile;
@@ -30,6 +31,8 @@ pub enum Level {
     NodeLoss,
     /// Whole cluster with fixed workloads, in which disks stall and processes are slow.
     Stalls,
+    /// Whole cluster with fixed workloads, in which one server at a time stalls for up to minutes.
+    LongStalls,
     /// Whole cluster with fixed workloads, in which clocks are set by hours and years.
     ClockSteps,
     /// Whole cluster, in which a user deploys good and broken revisions of an App.
@@ -46,6 +49,7 @@ impl Level {
             Level::Cluster => "cluster",
             Level::NodeLoss => "node-loss",
             Level::Stalls => "stalls",
+            Level::LongStalls => "long-stalls",
             Level::ClockSteps => "clock-steps",
             Level::Apps => "apps",
             Level::Replication => "replication",
@@ -97,6 +101,7 @@ pub fn run(options: Options) -> Report {
         Level::Cluster => full_cluster::run(&sim, options),
         Level::NodeLoss => node_failures::node_loss(&sim, options),
         Level::Stalls => node_failures::stalls(&sim, options),
+        Level::LongStalls => node_failures::long_stalls(&sim, options),
         Level::ClockSteps => clock_steps::run(&sim, options),
         Level::Apps => apps::run(&sim, options),
         Level::Replication => replication::run(&sim, options),

@@ -1,6 +1,7 @@
 //! Simulated server: a store replica on a simulated disk. This code takes the role of the store thread.
 
 mod environment;
+mod freshness;
 mod heartbeats;
 mod lifecycle;
 mod peers;
@@ -11,6 +12,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use apiserver_core::StateIndexes;
+use apiserver_core::freshness::Freshness;
 use apiserver_core::heartbeats::HeartbeatTable;
 use futures::channel::oneshot;
 use raft::eraftpb::MessageType;
@@ -23,6 +25,7 @@ use store_core::replica::{BackgroundJob, Replica, ReplicaFailure, ReplicaOutput}
 use store_core::{Snapshot, Txn, TxnOutcome};
 
 pub use self::environment::Environment;
+use crate::checkers::stale_watches::StaleWatches;
 use crate::clock::Clock;
 use crate::event_loop::{MS, ProcessId, SECOND, Sim, Time};
 use crate::network::HostId;
@@ -62,6 +65,8 @@ pub struct SimServer {
     next_request_id: Cell<u64>,
     /// Process that is ready to serve the API.
     ready: Cell<Option<ProcessId>>,
+    freshness: Cell<Freshness>,
+    ignores_freshness: Cell<bool>,
 }
 
 /// State of a running server process.
@@ -135,6 +140,8 @@ impl SimServer {
             starts: Cell::new(0),
             next_request_id: Cell::new(1),
             ready: Cell::new(None),
+            freshness: Cell::default(),
+            ignores_freshness: Cell::new(false),
         })
     }
 
@@ -565,17 +572,27 @@ impl SimServer {
         });
     }
 
-    /// Sends bookmarks and ends expired watches once per second.
+    /// Sends bookmarks, ends expired watches and looks for stale watches, once per second.
     fn run_watchers(self: &Rc<Self>, process_id: ProcessId) {
         let server = self.clone();
         let sim = self.sim.clone();
         self.sim.spawn(process_id, async move {
+            let mut checker = StaleWatches::default();
             loop {
                 sim.sleep(SECOND).await;
                 let Some(cluster) = server.cluster.upgrade() else {
                     return;
                 };
                 server.watchers(|watchers| watchers.tick(cluster.network(), server.host_id()));
+
+                let served = match server.running.borrow().as_ref() {
+                    Some(running) if !running.watchers.is_empty() => {
+                        Some(running.published.snapshot.revision())
+                    }
+                    _ => None,
+                };
+                let newest = cluster.checkers().replicas.event_log().revision();
+                checker.check(&sim, server.member, served, newest);
             }
         });
     }

@@ -91,6 +91,18 @@ impl Watchers {
         self.all.retain(|watcher| !watcher.broken);
     }
 
+    /// Whether no watch is open.
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Ends all watches.
+    pub fn end_all(&mut self, network: &Network, server: HostId) {
+        for mut watcher in self.all.drain(..) {
+            watcher.send(network, server, Line::End);
+        }
+    }
+
     /// Sends due bookmarks, and ends watches that have timed out.
     pub fn tick(&mut self, network: &Network, server: HostId) {
         let now = network.sim().now();

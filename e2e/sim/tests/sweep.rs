@@ -53,6 +53,18 @@ fn stalls_evict_nothing() {
     sweep(Level::Stalls, 100..101, 130);
 }
 
+/// These seeds hang a disk for 11 minutes, pause a server for 15 s, and hang a disk for 60 s.
+#[test]
+fn long_stalls_leave_no_stale_watch() {
+    sweep(Level::LongStalls, 2..5, 1);
+}
+
+#[test]
+fn stale_watch_is_noticed() {
+    let violation = sim::run::hang_unchecked_server(0).expect("a violation");
+    assert_eq!(violation.checker, "watch-current");
+}
+
 #[test]
 fn clock_steps_change_no_duration() {
     sweep(Level::ClockSteps, 100..102, 60);

@@ -11,7 +11,7 @@ use crate::agent::SimKubelet;
 use crate::api_client::ApiClient;
 use crate::checkers::replacements::{self, Replacements, STATELESS};
 use crate::checkers::replicas::State;
-use crate::event_loop::{MS, SECOND, Sim, Time};
+use crate::event_loop::{MS, SECOND, Sim, Time, Violation};
 use crate::faults::{self, FaultTargets};
 use crate::network::HostId;
 use crate::run::Options;
@@ -24,6 +24,8 @@ const HEALING_TIME: Time = 30 * SECOND;
 const DISK_STALL: Time = 10 * SECOND;
 /// Maximum time for which a process gets no CPU.
 const MAX_PAUSE: Time = 3 * SECOND;
+/// Durations of long stalls. The last is longer than every timeout of watches, Leases and nodes.
+const LONG_STALLS: [Time; 3] = [15 * SECOND, 60 * SECOND, 660 * SECOND];
 
 /// Cluster with its workloads.
 struct Scenario {
@@ -111,6 +113,46 @@ pub fn stalls(sim: &Sim, options: Options) -> u64 {
     options.duration.div_ceil(60)
 }
 
+/// Stalls the disk or the process of one server after the other. Consecutive seeds begin with each
+/// duration and kind in turn. Returns the number of stalls.
+pub fn long_stalls(sim: &Sim, options: Options) -> u64 {
+    let mut scenario = Scenario::start(sim, true);
+    scenario.keep_writing();
+
+    let end = sim.now() + options.duration * SECOND;
+    let mut stalls = 0;
+    while sim.now() < end
+        && sim.violation().is_none()
+        && let Some(server) = scenario.targets.cluster.any()
+    {
+        let turn = options.seed.wrapping_add(stalls);
+        if turn.is_multiple_of(2) {
+            server.stall_disk();
+        } else {
+            server.pause();
+        }
+        scenario.wait(LONG_STALLS[turn as usize % LONG_STALLS.len()]);
+        scenario.recover();
+        stalls += 1;
+    }
+    stalls
+}
+
+/// Stalls each disk in turn on servers that do not check whether they are current. Returns the
+/// violation that this bug causes.
+pub fn hang_unchecked_server(seed: u64) -> Option<Violation> {
+    let sim = Sim::new(seed, false);
+    let mut scenario = Scenario::start(&sim, true);
+    scenario.keep_writing();
+    for server in scenario.targets.cluster.servers() {
+        server.ignore_freshness();
+        server.stall_disk();
+        scenario.wait(60 * SECOND);
+        server.resume();
+    }
+    sim.violation()
+}
+
 /// Pauses a process again and again.
 async fn slow_down(sim: Sim, pause: impl Fn(), resume: impl Fn()) {
     loop {
@@ -150,6 +192,23 @@ impl Scenario {
             sim.report_violation("converges", "the workloads do not start".to_owned());
         }
         scenario
+    }
+
+    /// Creates an object every few seconds, so that a stalled server misses changes.
+    fn keep_writing(&self) {
+        let user = User::from_certificate("admin", &["system:masters".into()]);
+        let client = ApiClient::new(&self.targets.cluster, HostId::Host(501), user);
+        let sim = self.sim.clone();
+        self.sim.spawn(sim.new_process(), async move {
+            let path = "/api/v1/namespaces/default/configmaps";
+            let object = json!({"metadata": {"generateName": "written-"}});
+            loop {
+                if let Err(error) = client.send_object(Method::POST, path, &object).await {
+                    sim.trace(format_args!("a write fails: {error}"));
+                }
+                sim.sleep(5 * SECOND).await;
+            }
+        });
     }
 
     fn state(&self) -> State {
