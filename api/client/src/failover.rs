@@ -7,6 +7,8 @@
 //! answers several. The client *leaves* a silent server: its watches there end, reads are repeated
 //! elsewhere, and writes fail. The only server is never left, nor are servers that are all slow.
 
+mod route_monitor;
+
 use std::collections::{BTreeSet, HashMap};
 use std::error::Error as _;
 use std::sync::Arc;
@@ -334,15 +336,15 @@ impl ServerPool {
         &self,
         request: Request<Body>,
     ) -> Result<Response<Body>, kube::Error> {
-        let servers = self.servers.load_full();
         let (parts, mut body) = request.into_parts();
-        let mut attempts_left = servers.len();
+        let mut attempts_left = self.servers.load().len();
         if self.routes.is_some() {
             attempts_left += ROUTE_RETRIES;
         }
 
         loop {
             attempts_left -= 1;
+            let servers = self.servers.load_full();
             let mut attempt = RequestAttempt::new(self);
             let (url, client) = &servers[attempt.server % servers.len()];
             let body_copy = if attempts_left > 0 {
@@ -382,7 +384,9 @@ impl ServerPool {
             match body_copy {
                 Some(body_copy) if may_repeat => {
                     tracing::debug!(%url, "the request had no effect; trying the next server");
-                    self.route_history.avoid_last_used();
+                    if !departure.0.is_cancelled() {
+                        self.route_history.avoid_last_used();
+                    }
                     body = body_copy;
                 }
                 _ => return response,

@@ -1,7 +1,8 @@
 //! Several routes to the API of one cluster. They are tried with staggered starts, as in Happy Eyeballs (RFC 8305), and
 //! the first one that completes a TLS handshake is used. So a request is never sent twice, or to another cluster.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -14,12 +15,16 @@ use tower::BoxError;
 
 /// Head start of the other routes after a server has said that it is not current.
 const AVOIDANCE: Duration = Duration::from_secs(5);
+/// Minimum time between two head starts, because there may be no better server.
+const AVOIDANCE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Function that returns the routes for a new connection, in the order in which they are tried.
 pub type Routes = Arc<dyn Fn() -> Vec<Route> + Send + Sync>;
 
 /// One way to connect to an API server.
 pub struct Route {
+    /// Identity of the route. Its URL may differ for each connection.
+    pub name: String,
     /// Time for which the earlier routes are tried without this one, unless they all fail.
     pub delay: Duration,
     /// Maximum time until the end of the TLS handshake.
@@ -38,9 +43,9 @@ type Open<T> = Arc<dyn Fn(Uri) -> Attempt<T> + Send + Sync>;
 /// Record of the route in use, so that new connections can avoid its server.
 #[derive(Default)]
 pub(crate) struct RouteHistory {
-    last_used: Mutex<Option<Uri>>,
-    /// URL that is not tried before the given time.
-    avoided: Mutex<Option<(Uri, Instant)>>,
+    last_used: Mutex<Option<String>>,
+    /// Time of the refusal of each avoided route, by name.
+    refusals: Mutex<BTreeMap<String, Instant>>,
 }
 
 // === impl RouteHistory ===
@@ -54,51 +59,50 @@ impl RouteHistory {
         })
     }
 
-    fn track_route(self: Arc<Self>, route: Route) -> Route {
-        let Route {
-            delay,
-            timeout,
-            url,
-            on_use,
-        } = route;
-        let avoided = self.avoided.lock().clone();
-        let resolved = Arc::new(OnceLock::<Uri>::new());
-        let used = resolved.clone();
+    fn track_route(self: Arc<Self>, mut route: Route) -> Route {
+        let refused_at = self.refusals.lock().get(&route.name).copied();
+        if let Some(refused_at) = refused_at {
+            let url = route.url;
+            route.url = Box::pin(async move {
+                tokio::time::sleep(AVOIDANCE.saturating_sub(refused_at.elapsed())).await;
+                url.await
+            });
+        }
 
-        let url = async move {
-            let url = url.await?;
-            if let Some((avoided, until)) = avoided
-                && avoided == url
-            {
-                tokio::time::sleep_until(until.into()).await;
-            }
-            Ok::<_, std::io::Error>(resolved.get_or_init(|| url).clone())
-        };
-        let on_use = move || {
-            *self.last_used.lock() = used.get().cloned();
+        let name = route.name.clone();
+        let on_use = route.on_use;
+        route.on_use = Box::new(move || {
+            *self.last_used.lock() = Some(name);
             on_use();
-        };
-        Route {
-            delay,
-            timeout,
-            url: url.boxed(),
-            on_use: Box::new(on_use),
-        }
+        });
+        route
     }
 
-    /// Avoids the route of the latest connection. Only the first of several refusals counts,
-    /// because the latest connection may already lead to another server.
-    pub(crate) fn avoid_last_used(&self) {
-        let now = Instant::now();
-        let last_used = self.last_used.lock().clone();
-        let mut avoided = self.avoided.lock();
-        if avoided
-            .as_ref()
-            .is_none_or(|(_, until)| *until + AVOIDANCE <= now)
-        {
-            *avoided = last_used.map(|url| (url, now + AVOIDANCE));
-        }
+    /// Returns the name of the route of the latest connection.
+    pub(crate) fn last_used(&self) -> Option<String> {
+        self.last_used.lock().clone()
     }
+
+    /// Avoids the route of the latest connection.
+    pub(crate) fn avoid_last_used(&self) {
+        let Some(name) = self.last_used() else { return };
+        let mut refusals = self.refusals.lock();
+        refusals.retain(|_, refused_at| refused_at.elapsed() < AVOIDANCE_INTERVAL);
+        refusals.entry(name).or_insert_with(Instant::now);
+    }
+}
+
+/// Returns only the route with this name. Its use is not reported.
+pub(crate) fn only(routes: Routes, name: String) -> Routes {
+    Arc::new(move || {
+        let mut routes = routes();
+        routes.retain(|route| route.name == name);
+        for route in &mut routes {
+            route.timeout = Duration::MAX;
+            route.on_use = Box::new(|| ());
+        }
+        routes
+    })
 }
 
 /// Returns the first connection that succeeds, or else the first error.
@@ -165,6 +169,7 @@ mod tests {
     /// Connects through routes with these hosts and delays in milliseconds. A host behaves as it is named.
     async fn check(hosts: &[(&str, u64)], expected: &str) {
         let route = |(host, delay): &(&str, u64)| Route {
+            name: (*host).to_owned(),
             delay: Duration::from_millis(*delay),
             timeout: Duration::from_millis(20),
             url: ready(Ok(format!("https://{host}").parse().unwrap())).boxed(),

@@ -121,8 +121,13 @@ impl Client {
     ) -> Result<Self, crate::ConnectError> {
         crate::credentials::install_crypto_provider();
         let namespace = config.default_namespace.clone();
+        let has_routes = routes.is_some();
+        let pool = Arc::new(ServerPool::new(config, routes)?);
+        if has_routes {
+            tokio::spawn(ServerPool::monitor_routes(Arc::downgrade(&pool)));
+        }
         Ok(Self::from_transport(
-            ClientTransport::Network(Arc::new(ServerPool::new(config, routes)?)),
+            ClientTransport::Network(pool),
             namespace,
         ))
     }

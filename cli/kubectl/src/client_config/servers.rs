@@ -210,6 +210,7 @@ impl Servers {
             let url = Box::pin(url_of(endpoint.clone(), is_given));
             let servers = self.clone();
             Route {
+                name: format!("{} {}", endpoint.ssh, endpoint.address),
                 delay,
                 timeout,
                 url,
