@@ -17,10 +17,11 @@ const BATCH: u64 = 20;
 /// Default first seed. The tests use other seeds.
 const FIRST_SEED: u64 = 1_000_000;
 /// Flags of the simulator. Each batch uses the next element.
-const FLAGS: [&[&str]; 8] = [
+const FLAGS: [&[&str]; 9] = [
     &["--level", "store", "--duration", "60"],
     &["--level", "cluster", "--duration", "60"],
     &["--level", "cluster", "--duration", "200"],
+    &["--level", "long-stalls", "--duration", "200"],
     &["--level", "node-loss", "--duration", "300"],
     &["--level", "stalls", "--duration", "600"],
     &["--level", "clock-steps", "--duration", "600"],
