@@ -10,10 +10,6 @@ from trials.hosts.websites import Website
 pytestmark = pytest.mark.needs(*SERVER_NEEDS)
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="A server whose store is blocked in a sync keeps its watches open, without events.",
-)
 def test_hung_disk(servers: Servers) -> None:
     """The two sound hosts complete a rolling update, although an agent watched the third host."""
     _, watched = servers.watcher_and_watched()

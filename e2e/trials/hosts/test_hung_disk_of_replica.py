@@ -18,11 +18,6 @@ pytestmark = pytest.mark.needs(*SERVER_NEEDS)
 NODE_PORT = 30080
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="A server with a hung disk keeps its watches open, so the primary's agent does not "
-    "learn that the standby was dropped, and fences its pod.",
-)
 def test_hung_disk_of_replica(servers: Servers) -> None:
     """An application with automatic failover keeps answering while its replica's disk hangs.
 

@@ -18,10 +18,6 @@ pytestmark = pytest.mark.needs(*SERVER_NEEDS)
 WEBHOOK_PORT = 8443
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="The controllers' Lease passes webhooks, so each renewal misses its deadline.",
-)
 def test_silent_webhook(servers: Servers) -> None:
     """The controllers work again within 70 seconds after their server has crashed."""
     address = servers.lab.test_address
