@@ -15,6 +15,7 @@ pub mod controller;
 pub mod heartbeats;
 pub mod manager;
 pub mod plan;
+pub mod pod_backoff;
 pub mod settings;
 pub mod watches;
 pub mod write;

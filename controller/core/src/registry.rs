@@ -60,7 +60,7 @@ pub fn manager(settings: &ControllerSettings) -> ControllerManager {
     manager.add(storage::volume_replication::VolumeReplicationController::default());
     manager.add(storage::auto_expand::AutoExpandController);
     manager.add(storage::shared_claims::SharedClaimController::default());
-    manager.add(storage::volume_export::VolumeExportController);
+    manager.add(storage::volume_export::VolumeExportController::default());
     manager.add(storage::volume_snapshot::VolumeSnapshotController);
     manager.add(cluster::pod_resource_claims::PodResourceClaimsController);
     manager.add(cluster::resource_claim::ResourceClaimController);

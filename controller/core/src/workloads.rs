@@ -21,3 +21,6 @@ mod controller_revision;
 mod int_or_percent;
 mod quota_wait;
 mod release_health;
+
+#[cfg(test)]
+mod tests;

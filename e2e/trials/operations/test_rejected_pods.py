@@ -1,15 +1,10 @@
-"""A ReplicaSet replaces each pod that its node rejects (kubernetes#72593, kubernetes#120160)."""
-
-import pytest
+"""Pods that their node rejects are replaced with backoff (kubernetes#72593, kubernetes#120160)."""
 
 from lab import manifests
 from lab.cluster import Namespace
 from lab.waiting import ticks, wait_until
 
 
-@pytest.mark.xfail(
-    raises=AssertionError, reason="the ReplicaSet controller replaces failed pods without backoff"
-)
 def test_rejected_pods(namespace: Namespace) -> None:
     """A Deployment whose pods the nodes reject creates fewer than 30 pods in a minute."""
     forbidden = {"sysctls": [{"name": "kernel.msgmax", "value": "65536"}]}
@@ -21,3 +16,6 @@ def test_rejected_pods(namespace: Namespace) -> None:
     for _ in ticks(60, interval=2):
         pod_count = len(namespace.pods())
         assert pod_count < 30
+
+    reasons = {event["reason"] for event in namespace.api.items(namespace.path("events"))}
+    assert "ReplacementBackOff" in reasons

@@ -18,6 +18,7 @@ use api_typed::service::cluster_ips;
 use api_typed::shared_volume::{EXPORT, Export, PORT, SERVER_LABEL, SERVER_POD_LABEL, is_shared};
 use api_typed::storage;
 use formats::cidr::{IpFamily, IpNet};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -30,6 +31,7 @@ use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{
     EventInfo, Plan, create, delete, delete_with, merge_patch_at_revision,
 };
+use crate::framework::pod_backoff::PodBackoffs;
 use crate::framework::watches::{Change, Watches};
 use crate::storage::binding::claim_of;
 
@@ -43,11 +45,15 @@ const STOP_DELAY_SECONDS: i64 = 60;
 const WRITE: &[&str] = &["create", "delete", "get", "list", "patch", "watch"];
 
 /// Controller of shared volumes. A key is a PersistentVolume.
-pub struct VolumeExportController;
+#[derive(Default)]
+pub struct VolumeExportController {
+    backoffs: PodBackoffs,
+}
 
 /// Shared volume, and the writes for it.
 struct Reconciler<'a> {
     cache: Cache<'a>,
+    backoffs: &'a PodBackoffs,
     volume: &'a PersistentVolume,
     claim: &'a PersistentVolumeClaim,
     node: &'a str,
@@ -106,7 +112,7 @@ impl Controller for VolumeExportController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         // The garbage collector deletes the objects of a claim that is gone.
-        let Some(mut reconciler) = Reconciler::new(*cache, key) else {
+        let Some(mut reconciler) = Reconciler::new(*cache, &self.backoffs, key) else {
             return Plan::default();
         };
         if !reconciler.update_affinity() {
@@ -146,7 +152,7 @@ fn metadata<K: TypedObject>(namespace: &str, name: &str, owner: &K) -> Value {
 // === impl Reconciler ===
 
 impl<'a> Reconciler<'a> {
-    fn new(cache: Cache<'a>, key: &Key) -> Option<Self> {
+    fn new(cache: Cache<'a>, backoffs: &'a PodBackoffs, key: &Key) -> Option<Self> {
         let volume: &PersistentVolume = cache
             .get::<PersistentVolume>(key)
             .filter(|volume| is_shared(volume))?;
@@ -155,6 +161,7 @@ impl<'a> Reconciler<'a> {
         let name = format!("{PREFIX}{}", volume.name());
         Some(Self {
             cache,
+            backoffs,
             volume,
             claim,
             node,
@@ -253,7 +260,7 @@ impl<'a> Reconciler<'a> {
         }
         self.ensure_network_policy(&export.clients);
         let are_clients_stopping = users.iter().any(|pod| pod.is_terminating());
-        let server = self.ensure_server(are_clients_stopping);
+        let server = self.ensure_server(are_clients_stopping, cx.now);
         self.ensure_endpoint(service, family, server);
     }
 
@@ -344,7 +351,7 @@ impl<'a> Reconciler<'a> {
 
     /// Returns the server pod. Replaces the pod if it is missing, has ended, is on another node, or
     /// lacks its label. A deleted server pod keeps serving while clients are stopping.
-    fn ensure_server(&mut self, are_clients_stopping: bool) -> Option<&'a Pod> {
+    fn ensure_server(&mut self, are_clients_stopping: bool, now: Timestamp) -> Option<&'a Pod> {
         let namespace = self.claim.namespace();
         let Some(pod) = self.cache.named::<Pod>(namespace, &self.name) else {
             let message = "Cannot create the pod that serves the volume to other nodes: ";
@@ -354,6 +361,15 @@ impl<'a> Reconciler<'a> {
             );
             return None;
         };
+
+        // The pod is bound to its node, which may reject each replacement.
+        if is_terminal(pod)
+            && !self
+                .backoffs
+                .may_replace(self.claim, self.node, pod, now, &mut self.plan)
+        {
+            return None;
+        }
 
         if is_terminal(pod)
             || node_name(pod) != Some(self.node)

@@ -10,7 +10,6 @@ mod status;
 mod tests;
 mod update;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
@@ -19,30 +18,25 @@ use api_typed::app::has_exited;
 use api_typed::node::taints;
 use api_typed::object::Object as _;
 use api_typed::pod::is_available;
-use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
 use self::node_eligibility::{NodeEligibility, NodeRequirements};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::controller::{Context, Controller, ControllerState, rule};
+use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{EventInfo, Plan};
 use crate::framework::pod::requeue_until_available;
+use crate::framework::pod_backoff::PodBackoffs;
 use crate::framework::selector;
 use crate::framework::watches::{Change, Watches};
 use crate::workloads::controller_ref::{affects_owner, claim};
 use crate::workloads::quota_wait;
 
-/// First delay before a failed pod is replaced. It doubles with each failure on the same node.
-const INITIAL_BACKOFF_SECONDS: i64 = 1;
-/// Maximum delay before a failed pod is replaced.
-const MAX_BACKOFF_SECONDS: i64 = 15 * 60;
-
 /// DaemonSet controller.
 #[derive(Default)]
 pub struct DaemonSetController {
-    backoffs: ControllerState<PodBackoffs>,
+    backoffs: PodBackoffs,
 }
 
 /// A DaemonSet with its nodes and pods.
@@ -54,19 +48,6 @@ struct SetState<'a> {
     /// Hash of the current template.
     hash: &'a str,
     now: Timestamp,
-}
-
-/// Backoff for replacing failed pods, by DaemonSet and node. Each failure doubles the delay.
-#[derive(Default)]
-pub struct PodBackoffs {
-    backoffs: BTreeMap<(String, String), PodBackoff>,
-}
-
-struct PodBackoff {
-    seconds: i64,
-    until: Timestamp,
-    /// uid of the failed pod that this backoff belongs to.
-    pod: String,
 }
 
 impl Controller for DaemonSetController {
@@ -106,12 +87,7 @@ impl Controller for DaemonSetController {
                     .map(|set| Key::of_meta(&set.metadata))
                     .collect()
             })
-            .when(affects_eligibility)
-            .maps::<DaemonSet>(|this, change| {
-                this.backoffs.lock().forget(change.object.uid());
-                Vec::new()
-            })
-            .when(|change| change.is_deleted());
+            .when(affects_eligibility);
         quota_wait::watch::<Self, DaemonSet>(w);
     }
 
@@ -181,12 +157,6 @@ impl Controller for DaemonSetController {
         );
         plan
     }
-
-    fn clock_stepped(&self, step: ClockStep) {
-        for backoff in self.backoffs.lock().backoffs.values_mut() {
-            step.shift(&mut backoff.until);
-        }
-    }
 }
 
 /// Returns whether a change of a node can affect which daemon pods belong on it.
@@ -227,64 +197,5 @@ impl SetState<'_> {
 
     fn is_available(&self, pod: &Pod) -> bool {
         has_exited(pod) || is_available(pod, self.set.spec.min_ready_seconds.unwrap_or(0), self.now)
-    }
-}
-
-// === impl PodBackoff ===
-
-impl PodBackoff {
-    /// Whether no pod has failed for twice the maximum delay, which resets the backoff.
-    fn is_expired(&self, now: Timestamp) -> bool {
-        now > crate::framework::time::add_seconds(self.until, 2 * MAX_BACKOFF_SECONDS)
-    }
-}
-
-// === impl PodBackoffs ===
-
-impl PodBackoffs {
-    /// Returns `Ok` if the failed `pod` may be replaced now, otherwise the time when it may.
-    fn may_replace(
-        &mut self,
-        set: &str,
-        node: &str,
-        pod: &str,
-        now: Timestamp,
-    ) -> Result<(), Timestamp> {
-        let key = (set.to_owned(), node.to_owned());
-        match self.backoffs.get_mut(&key) {
-            Some(backoff) if backoff.pod == pod => {}
-            Some(backoff) => {
-                let doubled = (backoff.seconds * 2).min(MAX_BACKOFF_SECONDS);
-                backoff.seconds = if backoff.is_expired(now) {
-                    INITIAL_BACKOFF_SECONDS
-                } else {
-                    doubled
-                };
-                backoff.until = crate::framework::time::add_seconds(now, backoff.seconds);
-                pod.clone_into(&mut backoff.pod);
-            }
-            None => {
-                // Otherwise the entries of deleted nodes would stay as long as their DaemonSet.
-                self.backoffs.retain(|_, backoff| !backoff.is_expired(now));
-                // The first failed pod on a node is replaced at once.
-                let backoff = PodBackoff {
-                    seconds: INITIAL_BACKOFF_SECONDS,
-                    until: now,
-                    pod: pod.to_owned(),
-                };
-                self.backoffs.insert(key, backoff);
-                return Ok(());
-            }
-        }
-
-        match self.backoffs.get(&key) {
-            Some(backoff) if backoff.until > now => Err(backoff.until),
-            _ => Ok(()),
-        }
-    }
-
-    /// Removes the backoff of a deleted DaemonSet.
-    pub fn forget(&mut self, set_uid: &str) {
-        self.backoffs.retain(|(uid, _), _| uid != set_uid);
     }
 }

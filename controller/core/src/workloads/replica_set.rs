@@ -35,6 +35,7 @@ use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, ReconcileFailure, create, delete, status_patch,
 };
 use crate::framework::pod::{count, requeue_until_available};
+use crate::framework::pod_backoff::PodBackoffs;
 use crate::framework::selector::matches;
 use crate::framework::watches::Watches;
 use crate::workloads::controller_ref::{affects_owner, claim};
@@ -47,6 +48,7 @@ const BURST_REPLICAS: usize = 500;
 #[derive(Default)]
 pub struct ReplicaSetController {
     nodes: LostNodeTracker,
+    backoffs: PodBackoffs,
 }
 
 /// Input of [`reconcile`].
@@ -121,7 +123,7 @@ impl Controller for ReplicaSetController {
             related,
             failure: cx.failure,
         };
-        reconcile(&input, cx.now, cx.rng)
+        reconcile(&input, &self.backoffs, cx.now, cx.rng)
     }
 }
 
@@ -140,6 +142,7 @@ fn related_pods(cache: &Cache, set: &ReplicaSet) -> Vec<Arc<Pod>> {
 /// Reconciles a ReplicaSet, or an object that behaves like one.
 pub fn reconcile<O: TypedObject>(
     input: &ReplicaSetInput<O>,
+    backoffs: &PodBackoffs,
     now: Timestamp,
     rng: &mut dyn RngCore,
 ) -> Plan {
@@ -167,13 +170,23 @@ pub fn reconcile<O: TypedObject>(
         lost_nodes: &input.lost_nodes,
         now,
     };
-    let scaling = if set.is_terminating() {
+    let mut scaling = if set.is_terminating() {
         Scaling::default()
     } else {
         Scaling::new(&scaling_input)
     };
     if let Some(time) = scaling.changes_at {
         plan.requeue_at(time);
+    }
+
+    // A failed pod keeps its place until its backoff is over.
+    if scaling.missing > 0 {
+        let pods = input.pods.iter().map(Arc::as_ref);
+        let owned: Vec<&Pod> = pods
+            .filter(|pod| pod.is_controlled_by(owner.uid()))
+            .collect();
+        let waiting = backoffs.count_waiting(owner, "", &owned, now, &mut plan);
+        scaling.missing = scaling.missing.saturating_sub(waiting);
     }
     scale(owner, &scaling_input, &scaling, &mut plan, rng);
 

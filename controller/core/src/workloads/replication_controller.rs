@@ -12,6 +12,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::Plan;
+use crate::framework::pod_backoff::PodBackoffs;
 use crate::framework::selector::map_matches;
 use crate::framework::watches::Watches;
 use crate::workloads::controller_ref::affects_owner;
@@ -23,6 +24,7 @@ use crate::workloads::replica_set::{self, ReplicaSetInput};
 #[derive(Default)]
 pub struct ReplicationManager {
     nodes: LostNodeTracker,
+    backoffs: PodBackoffs,
 }
 
 impl Controller for ReplicationManager {
@@ -75,7 +77,7 @@ impl Controller for ReplicationManager {
             related: cache.owned_by(controller.uid()).cloned().collect(),
             failure: cx.failure,
         };
-        replica_set::reconcile(&input, cx.now, cx.rng)
+        replica_set::reconcile(&input, &self.backoffs, cx.now, cx.rng)
     }
 }
 

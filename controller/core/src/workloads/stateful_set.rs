@@ -31,6 +31,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{InvolvedObject, Plan};
 use crate::framework::pod::requeue_until_available;
+use crate::framework::pod_backoff::PodBackoffs;
 use crate::framework::watches::{Change, Watches};
 use crate::workloads::blocker::{Blocker, ReportedBlockers};
 use crate::workloads::controller_ref::{ClaimOptions, claim, claim_with};
@@ -42,6 +43,7 @@ use crate::workloads::quota_wait;
 #[derive(Default)]
 pub struct StatefulSetController {
     blockers: ReportedBlockers,
+    backoffs: PodBackoffs,
 }
 
 /// A StatefulSet with its pods and revisions.
@@ -166,7 +168,7 @@ impl Controller for StatefulSetController {
         let blocker = if set.is_terminating() {
             None
         } else {
-            rollout::plan(&state, &mut plan)
+            rollout::plan(&state, &self.backoffs, &mut plan)
         };
         let failure = match cx.failure {
             Some(failure) if !plan.is_empty() => {

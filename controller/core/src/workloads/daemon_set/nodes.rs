@@ -13,9 +13,9 @@ use k8s_openapi::api::core::v1::Pod;
 use rand::RngCore;
 
 use super::node_eligibility::{set_node_affinity, target_node, tolerations};
-use super::{PodBackoffs, SetState, update};
-use crate::framework::controller::ControllerState;
+use super::{SetState, update};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
+use crate::framework::pod_backoff::PodBackoffs;
 use crate::workloads::replica_set::{create_pod, delete_pod, pod_from_template};
 
 /// Maximum number of pods to create or delete in one plan.
@@ -58,7 +58,7 @@ pub fn by_node(pods: &[Arc<Pod>]) -> ByNode {
 /// Finds missing, failed, finished and surplus pods.
 pub(super) fn plan_pod_changes(
     state: &SetState,
-    backoffs: &ControllerState<PodBackoffs>,
+    backoffs: &PodBackoffs,
     plan: &mut Plan,
 ) -> PodChanges {
     let mut changes = PodChanges::default();
@@ -93,11 +93,15 @@ pub(super) fn plan_pod_changes(
 fn delete_finished_and_surplus(
     state: &SetState,
     node: &str,
-    backoffs: &ControllerState<PodBackoffs>,
+    backoffs: &PodBackoffs,
     changes: &mut PodChanges,
     plan: &mut Plan,
 ) {
     let set = state.set;
+    // During a surge, a node has two pods.
+    let pods: Vec<&Pod> = state.pods_on(node).iter().map(Arc::as_ref).collect();
+    let is_in_backoff = backoffs.count_waiting(set, node, &pods, state.now, plan) > 0;
+
     let mut running: Vec<&Arc<Pod>> = Vec::new();
     for pod in state
         .pods_on(node)
@@ -106,19 +110,14 @@ fn delete_finished_and_surplus(
     {
         let pod_description = format!("{}/{} on node {node}", pod.namespace(), pod.name());
         match phase(pod) {
-            "Failed" => match backoffs
-                .lock()
-                .may_replace(set.uid(), node, pod.uid(), state.now)
-            {
-                Ok(()) => {
-                    let message =
-                        format!("Found failed daemon pod {pod_description}, will try to kill it");
-                    plan.events
-                        .push(EventInfo::warning(set, "FailedDaemonPod", message));
-                    changes.delete.push(Arc::clone(pod));
-                }
-                Err(at) => plan.requeue_at(at),
-            },
+            "Failed" if is_in_backoff => {}
+            "Failed" => {
+                let message =
+                    format!("Found failed daemon pod {pod_description}, will try to kill it");
+                plan.events
+                    .push(EventInfo::warning(set, "FailedDaemonPod", message));
+                changes.delete.push(Arc::clone(pod));
+            }
             "Succeeded" if !has_exited(pod) => {
                 let message =
                     format!("Found succeeded daemon pod {pod_description}, will try to delete it");

@@ -217,15 +217,3 @@ fn on_delete_keeps_old_pods_and_rollback_reuses_the_revision() {
     numbers.sort_unstable();
     assert_eq!(numbers, [2, 3]);
 }
-
-#[test]
-fn expired_backoffs_are_removed() {
-    let mut known = super::PodBackoffs::default();
-    for minute in 0..100 {
-        let now = jiff::Timestamp::from_second(60 * minute).unwrap();
-        known
-            .may_replace("set", &format!("node-{minute}"), "pod", now)
-            .unwrap();
-    }
-    assert_eq!(known.backoffs.len(), 31);
-}

@@ -15,6 +15,7 @@ use super::{ReplicaSetInput, reconcile};
 use crate::fake_cluster::FakeCluster;
 use crate::framework::controller::Controller;
 use crate::framework::plan::ReconcileFailure;
+use crate::framework::pod_backoff::PodBackoffs;
 
 /// Checks which pods are deleted when a ReplicaSet is scaled down to `keep`. Pods are
 /// `name[:property]…`.
@@ -108,7 +109,12 @@ fn failure_condition_is_set_and_removed() {
             failure: Some(failure),
         }
     }
-    let failing = reconcile(&input(&set, &failure), now, &mut rng);
+    let failing = reconcile(
+        &input(&set, &failure),
+        &PodBackoffs::default(),
+        now,
+        &mut rng,
+    );
     assert_eq!(failing.actions().count(), 3);
     let write = format!("{:?}", failing.actions().last().unwrap().write);
     assert!(
@@ -116,7 +122,12 @@ fn failure_condition_is_set_and_removed() {
         "{write}"
     );
     set.spec.replicas = Some(0);
-    let recovered = reconcile(&input(&set, &failure), now, &mut rng);
+    let recovered = reconcile(
+        &input(&set, &failure),
+        &PodBackoffs::default(),
+        now,
+        &mut rng,
+    );
     assert!(!format!("{recovered:?}").contains("ReplicaFailure"));
 }
 
@@ -155,9 +166,14 @@ fn large_set_writes_its_status_while_it_replaces_pods() {
             lost_nodes: super::LostNodes::new(),
             failure: None,
         };
-        reconcile(&input, Timestamp::UNIX_EPOCH, &mut StdRng::seed_from_u64(1))
-            .actions()
-            .count()
+        reconcile(
+            &input,
+            &PodBackoffs::default(),
+            Timestamp::UNIX_EPOCH,
+            &mut StdRng::seed_from_u64(1),
+        )
+        .actions()
+        .count()
     };
     assert_eq!([writes(3), writes(30)], [1, 2]);
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{SetState, claims, health, pods, revision_of};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::pod::count;
-use crate::framework::time::add_seconds;
+use crate::framework::pod_backoff::PodBackoffs;
 use crate::workloads::blocker::Blocker;
 
 /// Maximum number of pods to create in one plan.
@@ -17,6 +17,7 @@ const MAX_CREATES: usize = 500;
 /// Changes to pods and claims, collected while one reconcile walks through the ordinals.
 struct Rollout<'a> {
     state: &'a SetState<'a>,
+    backoffs: &'a PodBackoffs,
     plan: &'a mut Plan,
     create_claims: Vec<PlannedWrite>,
     create: Vec<PlannedWrite>,
@@ -27,7 +28,7 @@ struct Rollout<'a> {
 }
 
 /// Adds the next writes of pods and claims. Returns what blocks further progress.
-pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
+pub(super) fn plan(state: &SetState, backoffs: &PodBackoffs, plan: &mut Plan) -> Option<Blocker> {
     // A claim must have its owner before its pod is deleted.
     claims::apply_retention_policy(state, plan);
     plan.push_parallel(
@@ -40,6 +41,7 @@ pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
 
     let mut rollout = Rollout {
         state,
+        backoffs,
         plan,
         create_claims: Vec::new(),
         create: Vec::new(),
@@ -201,14 +203,12 @@ impl<'a> Rollout<'a> {
     /// Handles an unavailable pod: deletes it if it has ended, and creates the claims that it may
     /// be waiting for.
     fn repair(&mut self, ordinal: i64, pod: &'a Pod) {
-        let created = pod.creation_timestamp();
-        let now = self.state.now;
-        // Delete an ended pod only once it is a second old, which limits the rate of writes if a
-        // node rejects every new pod. A creation time in the future gives no age, so do not wait
-        // then.
+        let state = self.state;
         if is_terminal(pod)
             && !pod.is_terminating()
-            && (created > now || self.plan.is_due(add_seconds(created, 1), now))
+            && self
+                .backoffs
+                .may_replace(state.set, pod.name(), pod, state.now, self.plan)
         {
             self.delete.push(pod);
         } else if is_active(pod) && phase(pod) == "Pending" {
