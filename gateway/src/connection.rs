@@ -10,6 +10,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
+use gateway_core::idle::connect_delay;
 use gateway_core::model::ACME_PROTOCOL;
 use gateway_core::plan::{Connection, Handshake};
 use gateway_core::proxy_protocol::{self, Parsed};
@@ -28,12 +29,13 @@ use tracing::debug;
 
 use crate::access_log::Entry;
 use crate::client_socket::ClientSocket;
-use crate::gates::Activity;
+use crate::gates::{Activity, queue_deadline};
 use crate::metrics::RouteMetrics;
 use crate::snapshot::Snapshot;
 use crate::state::{Client, ConnectionGuard, State};
 use crate::tcp::{self, Stream};
 use crate::tls::frontend::acme_config;
+use crate::upstream::is_backlog_full;
 use crate::write_batch::BatchedStream;
 use crate::{BoxError, request};
 
@@ -471,6 +473,8 @@ impl Relay {
     ) -> io::Result<Box<dyn Stream>> {
         let route = &self.metrics.name;
         let mut retries = Retries::default();
+        let started = Instant::now();
+        let mut is_paced = false;
         loop {
             // The last pod may have been stopped during the previous attempt.
             if activity.is_none() {
@@ -478,7 +482,7 @@ impl Relay {
             }
             let activity = activity.as_deref();
             let snapshot = state
-                .wait_for_snapshot(&self.service, activity, None, route)
+                .wait_for_snapshot(&self.service, activity, None)
                 .await
                 .map_err(io::Error::other)?;
             let endpoint = snapshot
@@ -497,7 +501,15 @@ impl Relay {
             }
 
             // Connect, and retry after a delay if that fails.
-            let error = match endpoint.connect(self.is_decrypted, None, route).await {
+            is_paced |= activity.is_some_and(Activity::is_paced);
+            let paced_until = is_paced.then(|| queue_deadline(activity, started));
+            let connect = async {
+                let mut ticket = endpoint.ticket(paced_until).await?;
+                endpoint
+                    .connect(&mut ticket, self.is_decrypted, None, route)
+                    .await
+            };
+            let error = match connect.await {
                 Ok(stream) => {
                     endpoint.last_error.clear();
                     return Ok(stream);
@@ -506,9 +518,13 @@ impl Relay {
             };
 
             endpoint.last_error.set(&error.to_string());
-            let delay = activity
-                .and_then(|activity| activity.retry_delay(Outcome::NotProcessed))
-                .or_else(|| retries.next_delay(Outcome::NotProcessed));
+            let paced_delay = match activity {
+                Some(activity) => activity.retry_delay(Outcome::NotProcessed),
+                None if is_backlog_full(&error) => connect_delay(started.elapsed()),
+                None => None,
+            };
+            is_paced |= paced_delay.is_some();
+            let delay = paced_delay.or_else(|| retries.next_delay(Outcome::NotProcessed));
             let Some(delay) = delay else {
                 return Err(error);
             };

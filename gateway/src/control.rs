@@ -63,9 +63,8 @@ pub(crate) enum Command {
     /// Turns the connection into a stream of messages about the use of Services that can be scaled
     /// to zero.
     WatchIdle,
-    /// Replies when the requests to the endpoints that configurations have removed have ended, or
-    /// after a short time.
-    FinishRequests,
+    /// Replies with the IP addresses of the removed endpoints that requests still use, as JSON.
+    BusyAddresses,
     /// Closes the listening sockets. The process exits after its last connection, or after this
     /// many seconds.
     Drain(u64),
@@ -268,22 +267,6 @@ pub fn metrics(state_dir: PathBuf) -> BoxFuture<'static, String> {
             }
         }
         String::new()
-    })
-}
-
-/// Waits until a node's gateway has finished its requests to the endpoints that it no longer has,
-/// for at most 2 seconds.
-pub fn finish_requests(state_dir: PathBuf) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let Some(dir) = SocketDir::open_if_present(&state_dir) else {
-            return;
-        };
-
-        for mut channel in dir.connect_running().await {
-            if let Err(error) = channel.call(&Command::FinishRequests, &[]).await {
-                debug!(%error, "cannot wait for the requests of a gateway process");
-            }
-        }
     })
 }
 

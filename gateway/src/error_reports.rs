@@ -123,7 +123,7 @@ async fn send_probe(
     // leave the Service idle so that all probes fail.
     let activity = state.gates.begin(snapshot, service);
     let snapshot = state
-        .wait_for_snapshot(service, activity.as_deref(), Some(PROBE_TIMEOUT), route)
+        .wait_for_snapshot(service, activity.as_deref(), Some(PROBE_TIMEOUT))
         .await
         .inspect_err(|error| debug!(%error, route, "no pod is ready for a probe; not sending it"))
         .ok()?;
@@ -135,7 +135,7 @@ async fn send_probe(
     };
 
     let may_reuse = false;
-    let sent = endpoint.send(PROBE_WORKER, head, BackendBody::Empty, may_reuse, route);
+    let sent = endpoint.send_once(PROBE_WORKER, head, BackendBody::Empty, may_reuse, route);
     let Ok(result) = tokio::time::timeout(PROBE_TIMEOUT, sent).await else {
         debug!(route, "a probe timed out; not counting it as an error");
         return None;

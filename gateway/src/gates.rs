@@ -15,6 +15,7 @@ pub(crate) mod reports;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -30,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::control::Channel;
-use crate::hold::Hold;
+use crate::hold::{self, Hold};
 use crate::snapshot::Snapshot;
 
 /// Time between the checks whether the requests of a draining process have ended.
@@ -53,9 +54,8 @@ pub(crate) struct Activity {
     gate: Option<Arc<Mutex<Gate>>>,
     /// Present if its pod is replaced.
     hold: Option<Arc<Hold>>,
-    /// Whether the request has made an attempt. Each attempt writes this value, which releases the
-    /// send slot of the previous attempt.
-    has_attempted: watch::Sender<bool>,
+    /// Whether the request has waited for a pod, probably together with many others.
+    is_paced: AtomicBool,
     config_changes: watch::Receiver<()>,
     started: Instant,
 }
@@ -68,6 +68,11 @@ enum Status {
     Serving(Reports),
     /// Services for which a draining process has open requests.
     Draining(BTreeSet<String>),
+}
+
+/// Returns the time until which a request that began at `started` may queue for a connection.
+pub(crate) fn queue_deadline(activity: Option<&Activity>, started: Instant) -> Instant {
+    activity.map_or(started, |activity| activity.started) + MAX_HOLD
 }
 
 // === impl Gates ===
@@ -133,12 +138,11 @@ impl Gates {
             }
         }
 
-        let has_attempted = watch::Sender::new(false);
         let config_changes = self.config_changes.subscribe();
         Some(Arc::new(Activity {
             gate,
             hold,
-            has_attempted,
+            is_paced: AtomicBool::new(false),
             config_changes,
             started: Instant::now(),
         }))
@@ -212,11 +216,10 @@ impl Activity {
         draining: &CancellationToken,
         service: &str,
         route_timeout: Option<Duration>,
-        route: &str,
     ) -> Result<Arc<Snapshot>, Failure> {
         let deadline = self.started + route_timeout.unwrap_or(MAX_HOLD).min(MAX_HOLD);
         let mut config_changes = self.config_changes.clone();
-        let mut needs_send_slot = self.begin_attempt();
+        let mut must_yield = false;
 
         loop {
             config_changes.mark_unchanged();
@@ -235,7 +238,7 @@ impl Activity {
             let holds_requests = service_config.idle_service.is_some() || service_config.awaits_pod;
             let is_blocked = held_until.is_some() || service_config.endpoints.is_empty();
             let must_wait = holds_requests && is_blocked;
-            if !must_wait && !needs_send_slot {
+            if !must_wait && !must_yield {
                 return Ok(snapshot);
             }
 
@@ -243,18 +246,15 @@ impl Activity {
             drop(snapshot);
 
             if !must_wait {
-                needs_send_slot = false;
-                // The endpoints can change during the wait for a slot, so check them again
-                // afterwards.
-                if let Some(hold) = &self.hold {
-                    hold.wait_for_send_slot(self.has_attempted.subscribe(), deadline, route)
-                        .await;
-                }
+                // The endpoints can change meanwhile, so check them again afterwards.
+                hold::yield_to_older_requests(deadline).await;
+                must_yield = false;
                 continue;
             }
 
-            // Held requests wake up together, so each needs a send slot afterwards (see `Hold`).
-            needs_send_slot = true;
+            // Held requests wake up together.
+            self.pace();
+            must_yield = self.hold.is_some();
 
             // A draining process gets no more configurations, so waiting cannot help.
             if Instant::now() >= deadline || draining.is_cancelled() {
@@ -273,10 +273,13 @@ impl Activity {
         }
     }
 
-    /// Records an attempt, and returns `true` if it is a retry. Retries are paced like held
-    /// requests.
-    pub(crate) fn begin_attempt(&self) -> bool {
-        self.has_attempted.send_replace(true)
+    /// Makes the further attempts of the request queue for their connections.
+    pub(crate) fn pace(&self) {
+        self.is_paced.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_paced(&self) -> bool {
+        self.is_paced.load(Ordering::Relaxed)
     }
 
     /// Returns the delay before the next attempt, if the pod has not accepted the connection. Its

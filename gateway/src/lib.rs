@@ -49,7 +49,7 @@ mod tls;
 mod upstream;
 mod write_batch;
 
-pub use control::{finish_requests, metrics, route_errors};
+pub use control::{metrics, route_errors};
 pub use gates::reports::IdleReports;
 pub use gateway_core::forwarded::TrustedProxies;
 pub use server::{ServeError, serve};

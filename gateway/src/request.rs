@@ -8,6 +8,9 @@
 //! 3. If the service is waiting for a pod, the request is held (see [`crate::gates`]).
 //! 4. [`Forward`] sends the request to an endpoint, unless the gateway responds itself.
 //! 5. The response filters and compression are applied.
+//!
+//! If the service leaves the configuration before it has received the request, as when it is
+//! renamed, the request begins again at the first step.
 
 mod checks;
 
@@ -18,6 +21,7 @@ use std::time::Duration;
 
 use gateway_core::error_counts::outcome;
 use gateway_core::filter::Effects;
+use gateway_core::idle::connect_delay;
 use gateway_core::message::{self, Failure};
 use gateway_core::model::{BackendProtocol, Retry, Timeouts};
 use gateway_core::plan::{Action, Context, Plan, plan_request};
@@ -34,7 +38,7 @@ use tracing::debug;
 
 use self::checks::Checks;
 use crate::exchange::{Exchange, ReadTimeout, ResponseBody, Source};
-use crate::gates::Activity;
+use crate::gates::{Activity, queue_deadline};
 use crate::gzip::Gzip;
 use crate::metrics::RouteMetrics;
 use crate::request_body::{BackendBody, RequestBody};
@@ -56,43 +60,68 @@ struct Routed<'a> {
     hold_result: Result<Option<Arc<Snapshot>>, Failure>,
 }
 
+/// Parts of a request that exist only once, however often it is routed.
+struct Payload {
+    upgrade: Option<OnUpgrade>,
+    /// Body as the client sends it, until a route has turned it into `body`.
+    incoming: Option<Incoming>,
+    body: RequestBody,
+}
+
 /// Returns the response to a request.
 pub(crate) async fn respond(
     client: Arc<Client>,
     request: Request<Incoming>,
 ) -> Response<ResponseBody> {
     let (mut head, incoming) = request.into_parts();
-    let upgrade = head.extensions.remove::<OnUpgrade>();
+    let mut payload = Payload {
+        upgrade: head.extensions.remove::<OnUpgrade>(),
+        incoming: Some(incoming),
+        body: RequestBody::default(),
+    };
+    let mut exchange = Exchange::begin(client.clone(), &head);
+
+    // Each further pass needs another change of the configuration.
+    loop {
+        let answer = try_respond(&client, &head, &mut payload, &mut exchange).await;
+        if let Some((response, gzip)) = answer {
+            return exchange.respond(response, gzip);
+        }
+        exchange.in_flight.clear();
+        exchange.endpoint = None;
+        exchange.error = None;
+    }
+}
+
+/// Returns the response according to the current configuration, with its compressor. Returns `None`
+/// if the request must be routed again.
+async fn try_respond(
+    client: &Arc<Client>,
+    original_head: &Parts,
+    payload: &mut Payload,
+    exchange: &mut Exchange,
+) -> Option<(Response<Source>, Option<Box<Gzip>>)> {
+    let mut head = original_head.clone();
     let is_grpc = message::is_grpc(&head);
     let is_http1 = head.version < Version::HTTP_2;
-
-    let mut exchange = Exchange::begin(client.clone(), &head);
-    let initial_snapshot = client.guard.state.snapshot.load_full();
-    let newer_snapshot;
-    let mut snapshot: &Snapshot = &initial_snapshot;
-    let original_head = if snapshot.has_holds() {
-        Some(Box::new(head.clone()))
-    } else {
-        None
+    let state = &client.guard.state;
+    let initial_snapshot = state.snapshot.load_full();
+    let snapshot: &Snapshot = &initial_snapshot;
+    let has_left = |service: &str| {
+        snapshot.upstream(service).is_some() && state.snapshot.load().upstream(service).is_none()
     };
-    let mut routed = route_request(&client, snapshot, &mut head, &mut exchange).await;
-
-    // If the service was renamed while the request was held, route the original request again.
-    if let Some(original_head) = original_head
-        && matches!(routed.hold_result, Err(Failure::NoEndpoints))
-    {
-        newer_snapshot = client.guard.state.snapshot.load_full();
-        snapshot = newer_snapshot.as_ref();
-        head = *original_head;
-        exchange.in_flight.clear();
-        routed = Box::pin(route_request(&client, snapshot, &mut head, &mut exchange)).await;
-    }
 
     let Routed {
         plan,
         auth_refusal,
         hold_result,
-    } = routed;
+    } = route_request(client, snapshot, &mut head, exchange).await;
+    if matches!(hold_result, Err(Failure::NoEndpoints))
+        && matches!(plan.action, Ok(Action::Forward(service, _)) if has_left(service))
+    {
+        return None;
+    }
+
     let route = plan.route;
     let mut effects = plan.effects;
     let (action, current_snapshot) = match &hold_result {
@@ -106,12 +135,18 @@ pub(crate) async fn respond(
     };
     let upstream = service.and_then(|name| current_snapshot.upstream(name));
 
-    // An HTTP/2 body of unknown length can be a gRPC stream, whose client may pause at any time.
-    let may_pause = !is_http1
-        && incoming.size_hint().exact().is_none()
-        && upstream.is_some_and(|upstream| upstream.protocol == BackendProtocol::Http2);
-    let max_body_bytes = route.and_then(|route| route.max_body_bytes);
-    let body = RequestBody::new(incoming, max_body_bytes, may_pause);
+    if let Some(incoming) = payload.incoming.take() {
+        // An HTTP/2 body of unknown length can be a gRPC stream, whose client may pause any time.
+        let may_pause = !is_http1
+            && incoming.size_hint().exact().is_none()
+            && upstream.is_some_and(|upstream| upstream.protocol == BackendProtocol::Http2);
+        let max_body_bytes = route.and_then(|route| route.max_body_bytes);
+        payload.body = RequestBody::new(incoming, max_body_bytes, may_pause);
+    } else {
+        // The previous route has begun to read the body, so a copy would be incomplete.
+        effects.mirrors.clear();
+    }
+    let Payload { upgrade, body, .. } = payload;
     let to_local_body = |body| local_body(body, &head.method);
     let is_auth_refusal = auth_refusal.is_some();
 
@@ -120,20 +155,20 @@ pub(crate) async fn respond(
         (Ok(Action::Forward(service, route)), Some(upstream)) => {
             for (service, head) in effects.mirrors.drain(..) {
                 let metrics = snapshot.metrics_of(route);
-                start_mirror(&client, snapshot, metrics, service, head, &body);
+                start_mirror(client, snapshot, metrics, service, head, body);
             }
             let forward = Forward {
-                client: &client,
+                client,
                 service,
                 upstream,
                 preferred_endpoint: effects.preferred_endpoint,
                 timeouts: &route.timeouts,
                 retry: route.retry.as_ref(),
                 head: &head,
-                body: &body,
+                body,
             };
             forward
-                .run(upgrade, route.streams_requests, &effects, &mut exchange)
+                .run(upgrade, route.streams_requests, &effects, exchange)
                 .await
         }
         (Ok(Action::Forward(..)), None) => Err(Failure::NoEndpoints),
@@ -144,10 +179,13 @@ pub(crate) async fn respond(
             .map(|response| strip_body_for_head(*response, &head.method))
             .ok_or(failure),
     };
+    if matches!(result, Err(Failure::NoEndpoints)) && service.is_some_and(has_left) {
+        return None;
+    }
 
     // Record the outcome, and turn a failure into a response.
     if !is_auth_refusal {
-        exchange.outcome = release_outcome(&result, &body);
+        exchange.outcome = release_outcome(&result, body);
     }
     exchange.track(service, &head, &result);
     let must_close = matches!(
@@ -164,12 +202,13 @@ pub(crate) async fn respond(
     effects.apply_to_response(response.headers_mut());
     if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let must_close = must_close || client.draining.is_cancelled();
+        let body = std::mem::take(body);
         finish_http1(&mut response, body, must_close, is_auth_refusal);
     }
 
     let route_name = exchange.route_name();
     let gzip = start_compression(&effects, &mut response, is_auth_refusal, route_name);
-    exchange.respond(response, gzip)
+    Some((response, gzip))
 }
 
 /// Returns the body for a response of the gateway itself.
@@ -280,11 +319,10 @@ async fn hold_until_available(
         return Ok(None);
     };
     if was_held {
-        // Make the wait below count as a retry, because retries are paced.
-        activity.begin_attempt();
+        activity.pace();
     }
     state
-        .wait_for_snapshot(service, Some(activity), limit, exchange.route_name())
+        .wait_for_snapshot(service, Some(activity), limit)
         .await
         .map(Some)
 }
@@ -383,7 +421,7 @@ fn start_mirror(
         let _permit = permit;
         let may_reuse = true;
         match endpoint
-            .send(worker, head, body, may_reuse, &route.name)
+            .send_once(worker, head, body, may_reuse, &route.name)
             .await
         {
             // Reading the response to its end keeps the connection usable.
@@ -426,7 +464,7 @@ impl Forward<'_> {
     /// client.
     async fn run(
         &self,
-        upgrade: Option<OnUpgrade>,
+        upgrade: &mut Option<OnUpgrade>,
         is_streamed: bool,
         effects: &Effects<'_>,
         exchange: &mut Exchange,
@@ -481,7 +519,7 @@ impl Forward<'_> {
 
         // After an upgrade, a separate task relays the connection.
         if is_switching {
-            let (Some(downstream), Some(protocol)) = (upgrade, protocol) else {
+            let (Some(downstream), Some(protocol)) = (upgrade.take(), protocol) else {
                 return Err(Failure::InvalidResponse);
             };
             let upstream = hyper::upgrade::on(&mut response);
@@ -560,9 +598,15 @@ impl Forward<'_> {
             .next_attempt()
             .ok_or(Failure::BackendUnavailable)?;
         let mut may_reuse = true;
+        let mut is_paced = false;
 
         loop {
             exchange.endpoint = Some(endpoint.address);
+            let activity = exchange.activity.as_deref();
+            is_paced |= activity.is_some_and(Activity::is_paced);
+            let paced_until = is_paced.then(|| queue_deadline(activity, exchange.started));
+            let ticket = endpoint.ticket(paced_until).await;
+
             let deadline = self
                 .timeouts
                 .backend_request
@@ -573,22 +617,31 @@ impl Forward<'_> {
             // If the endpoint's node becomes unreachable, give up only a request that is safe to
             // repeat. Any other request keeps waiting, because the node may return.
             let may_repeat = retries.allows_lost_connection() && matches!(body, BackendBody::Empty);
-            let result = tokio::select! {
-                biased;
-                result = endpoint.send(worker, self.head.clone(), body, may_reuse, route) => result,
-                error = endpoint.abandoned(worker), if may_repeat => Err(error),
-                () = wait_for_deadline(deadline) => Err(SendError::timeout()),
-                () = self.stalled() => Err(SendError::timeout()),
+            let head = self.head.clone();
+            let result = match ticket {
+                Ok(ticket) => tokio::select! {
+                    biased;
+                    result = endpoint.send(ticket, worker, head, body, may_reuse, route) => result,
+                    error = endpoint.abandoned(worker), if may_repeat => Err(error),
+                    () = wait_for_deadline(deadline) => Err(SendError::timeout()),
+                    () = self.stalled() => Err(SendError::timeout()),
+                },
+                Err(error) => Err(SendError::not_connected(error)),
             };
 
             let outcome = self.record_attempt(&result, &endpoint, exchange);
 
+            // A pod that is starting or slow to accept is tried for as long as a request is held.
+            let is_backlog_full = result.as_ref().is_err_and(SendError::is_backlog_full);
+            let paced_delay = match &exchange.activity {
+                Some(activity) => activity.retry_delay(outcome),
+                None if is_backlog_full => connect_delay(exchange.started.elapsed()),
+                None => None,
+            };
+            is_paced |= paced_delay.is_some();
+
             // Return the result, unless a retry is allowed and the body can be sent again.
-            let delay = exchange
-                .activity
-                .as_ref()
-                .and_then(|activity| activity.retry_delay(outcome))
-                .or_else(|| retries.next_delay(outcome));
+            let delay = paced_delay.or_else(|| retries.next_delay(outcome));
             let next_body = if delay.is_some() {
                 self.body.next_attempt()
             } else {
@@ -625,16 +678,11 @@ impl Forward<'_> {
                 exchange.activity = state.gates.begin(&state.snapshot.load(), self.service);
             }
             let current_snapshot = state
-                .wait_for_snapshot(
-                    self.service,
-                    exchange.activity.as_deref(),
-                    None,
-                    exchange.route_name(),
-                )
+                .wait_for_snapshot(self.service, exchange.activity.as_deref(), None)
                 .await?;
             let upstream = current_snapshot
                 .upstream(self.service)
-                .unwrap_or(self.upstream);
+                .ok_or(Failure::NoEndpoints)?;
             endpoint = upstream
                 .pick(Some(endpoint.address))
                 .ok_or(Failure::NoEndpoints)?;

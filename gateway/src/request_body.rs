@@ -148,12 +148,13 @@ impl RequestBody {
         }))))
     }
 
-    /// Reads a small body, or the beginning of a large body. Does nothing if the client may pause.
+    /// Reads a small body, or the beginning of a large body. Does nothing if the client may pause,
+    /// or if the body was already read for another route.
     pub(crate) async fn prefetch(&self, budget: &PrefetchBudget) -> Result<(), Failure> {
         let Some(shared) = &self.0 else {
             return Ok(());
         };
-        if shared.lock().may_pause {
+        if !shared.lock().may_prefetch() {
             return Ok(());
         }
 
@@ -264,6 +265,10 @@ impl RequestBody {
 // === impl Reader ===
 
 impl Reader {
+    fn may_prefetch(&self) -> bool {
+        !self.may_pause && self.attempt == 0 && self.prefetched.is_empty()
+    }
+
     fn end_attempt(&mut self) {
         self.attempt += 1;
         self.idle_timeout = None;

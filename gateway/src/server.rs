@@ -7,6 +7,7 @@
 mod memory;
 mod sandbox;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
@@ -41,11 +42,6 @@ const MAX_WORKERS: usize = 16;
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// Time between checks whether a draining process has connections left.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum time of [`Command::FinishRequests`]. Agents delay the stop signal of a pod no longer
-/// than that.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time between checks whether the requests to removed endpoints have ended.
-const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time between checks whether connections must be evicted. Open connections can grow at the speed
 /// of the network.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
@@ -153,8 +149,8 @@ struct Server {
     next_worker: AtomicUsize,
     memory: MemoryLimit,
     listeners: Mutex<Vec<Listener>>,
-    /// Endpoints that were removed since the last [`Command::FinishRequests`]. Each exists as long
-    /// as a request uses it, or has a snapshot from which it could still select it.
+    /// Endpoints that configurations have removed. Each exists as long as a request uses it, or has
+    /// a snapshot that contains it.
     removed_endpoints: Mutex<Vec<Weak<Endpoint>>>,
     drain_timeout: OnceLock<Duration>,
 }
@@ -333,16 +329,7 @@ impl Server {
             Command::RouteErrors(query) => {
                 serde_json::to_string(&error_reports::answer(&self.state, &self.workers, &query))?
             }
-            Command::FinishRequests => {
-                let removed = std::mem::take(&mut *self.removed_endpoints.lock().await);
-                let started = Instant::now();
-                while removed.iter().any(|endpoint| endpoint.strong_count() > 0)
-                    && started.elapsed() < FINISH_TIMEOUT
-                {
-                    tokio::time::sleep(FINISH_POLL_INTERVAL).await;
-                }
-                String::new()
-            }
+            Command::BusyAddresses => serde_json::to_string(&self.busy_addresses().await)?,
             Command::Drain(seconds) => {
                 self.listeners.lock().await.clear();
                 self.drain_timeout
@@ -352,6 +339,17 @@ impl Server {
             }
         };
         channel.send(&reply, &[]).await
+    }
+
+    /// Returns the addresses of the removed endpoints that requests still use.
+    async fn busy_addresses(&self) -> BTreeSet<IpAddr> {
+        let removed = self.removed_endpoints.lock().await;
+        removed
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|endpoint| endpoint.is_busy())
+            .map(|endpoint| endpoint.address.ip())
+            .collect()
     }
 
     /// Switches to a new configuration and its listening sockets.
@@ -370,12 +368,17 @@ impl Server {
 
         // Publish the snapshot before the gates wake the requests that wait for an endpoint.
         let previous = self.state.snapshot.swap(snapshot.clone());
-        snapshot.mark_removed_endpoints(&previous);
         self.state.gates.configure(&snapshot.config);
 
         let mut removed = self.removed_endpoints.lock().await;
         removed.retain(|endpoint| endpoint.strong_count() > 0);
-        removed.extend(previous.endpoints_missing_from(&snapshot));
+        removed.extend(previous.remove_endpoints(&snapshot));
+        let unreachable = &snapshot.config.unreachable_addresses;
+        for endpoint in removed.iter().filter_map(Weak::upgrade) {
+            if unreachable.contains(&endpoint.address.ip()) {
+                endpoint.abandon();
+            }
+        }
 
         *listeners = sockets
             .into_iter()

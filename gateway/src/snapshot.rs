@@ -4,7 +4,7 @@
 //! snapshot shares with its predecessor whatever has not changed: routes, keys, TLS sessions,
 //! connections to backends and metrics.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 use gateway_core::error_counts::failures::GatewayError;
@@ -227,29 +227,12 @@ impl Snapshot {
         self.metrics_by_name.values().map(Arc::as_ref)
     }
 
-    /// Calls [`Upstream::remove_endpoints`] for the services of `previous` that this snapshot has
-    /// too.
-    pub(crate) fn mark_removed_endpoints(&self, previous: &Snapshot) {
-        for (name, upstream) in &self.upstreams {
-            if let Some(previous) = previous.upstream(name) {
-                previous.remove_endpoints(&self.config.unreachable_addresses, upstream);
-            }
-        }
-    }
-
-    /// Returns the endpoints that `successor` no longer has.
-    pub(crate) fn endpoints_missing_from(&self, successor: &Snapshot) -> Vec<Weak<Endpoint>> {
-        let remaining: HashSet<_> = successor.endpoints().map(Arc::as_ptr).collect();
-        self.endpoints()
-            .filter(|endpoint| !remaining.contains(&Arc::as_ptr(endpoint)))
-            .map(Arc::downgrade)
-            .collect()
-    }
-
-    fn endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
+    /// Marks the endpoints that `successor` no longer has as removed, and returns them.
+    pub(crate) fn remove_endpoints(&self, successor: &Snapshot) -> Vec<Weak<Endpoint>> {
         self.upstreams
-            .values()
-            .flat_map(|upstream| &upstream.endpoints)
+            .iter()
+            .flat_map(|(name, upstream)| upstream.remove_endpoints(successor.upstream(name)))
+            .collect()
     }
 
     /// Calls [`Upstream::sweep`] for all services, and drops old counts of errors.

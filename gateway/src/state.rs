@@ -89,15 +89,13 @@ impl State {
         service: &str,
         activity: Option<&Activity>,
         limit: Option<Duration>,
-        route: &str,
     ) -> Result<Arc<Snapshot>, Failure> {
         let Some(activity) = activity else {
             return Ok(self.snapshot.load_full());
         };
 
         // Box the future, so that it does not enlarge the futures of requests that never wait.
-        let wait =
-            activity.wait_for_endpoint(&self.snapshot, &self.draining, service, limit, route);
+        let wait = activity.wait_for_endpoint(&self.snapshot, &self.draining, service, limit);
         Box::pin(wait).await
     }
 }

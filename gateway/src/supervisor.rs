@@ -13,7 +13,7 @@ mod sockets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +30,8 @@ use sockets::Sockets;
 
 /// Time between attempts to serve a listener that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two queries of the process while requests use removed endpoints.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum time between two starts of a process.
 const START_INTERVAL: Duration = Duration::from_millis(500);
 /// Time that the connections of a replaced process have to end.
@@ -52,6 +54,9 @@ pub struct ListenError {
 pub struct Progress {
     /// Each configuration after the process has confirmed it, or the attempt has failed.
     pub applied: watch::Sender<Arc<Config>>,
+    /// Addresses of the removed endpoints that requests still use. They are sent before `applied`,
+    /// so the pod of any other endpoint that the applied configuration lacks can be stopped.
+    pub busy_addresses: watch::Sender<BTreeSet<IpAddr>>,
     /// Addresses of the listening sockets. `None` until the first configuration is applied.
     pub sockets: watch::Sender<Option<BTreeSet<SocketAddr>>>,
     /// Listeners that are not served. `None` until the first configuration is applied.
@@ -95,6 +100,7 @@ async fn reconcile_until_shutdown(
             failures = supervisor.reconcile(desired.clone()).await;
 
             // Publish the result.
+            supervisor.publish_busy_addresses(&progress).await;
             let sockets = Some(supervisor.sockets.addresses().into_iter().collect());
             progress.sockets.send_if_modified(|sent| {
                 let is_modified = *sent != sockets;
@@ -121,10 +127,17 @@ async fn reconcile_until_shutdown(
                 report(error);
             }
 
-            tokio::select! {
-                changed = config.changed() => if changed.is_err() { return },
-                () = supervisor.wait_for_process_exit() => {}
-                () = tokio::time::sleep(RETRY_INTERVAL), if !failures.is_empty() => {}
+            // Follow the busy addresses until there is a reason to reconcile.
+            let retry_at = Instant::now() + RETRY_INTERVAL;
+            loop {
+                let is_busy = !progress.busy_addresses.borrow().is_empty();
+                tokio::select! {
+                    changed = config.changed() => if changed.is_ok() { break } else { return },
+                    () = supervisor.wait_for_process_exit() => break,
+                    () = tokio::time::sleep_until(retry_at), if !failures.is_empty() => break,
+                    () = tokio::time::sleep(BUSY_POLL_INTERVAL), if is_busy => {}
+                }
+                supervisor.publish_busy_addresses(&progress).await;
             }
         }
     };
@@ -236,6 +249,16 @@ impl Supervisor {
         let process = Process::start(&self.settings, self.shutdown.clone()).await?;
         self.process = Some(process.configure(config, &sockets).await?);
         Ok(())
+    }
+
+    async fn publish_busy_addresses(&mut self, progress: &Progress) {
+        let addresses = match &mut self.process {
+            Some(process) => process.busy_addresses().await,
+            None => BTreeSet::new(),
+        };
+        if *progress.busy_addresses.borrow() != addresses {
+            progress.busy_addresses.send_replace(addresses);
+        }
     }
 
     async fn drain_obsolete(&mut self, timeout: Duration) {

@@ -30,8 +30,8 @@ const USER_TIMEOUT_MILLISECONDS: u32 = 60_000;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Time after which [`connect_hedged`] starts its second attempt.
 const SECOND_ATTEMPT_DELAY: Duration = Duration::from_millis(30);
-/// Time after which [`connect_hedged`] starts its third attempt.
-const THIRD_ATTEMPT_DELAY: Duration = Duration::from_millis(200);
+/// Maximum time between two further attempts of [`connect_hedged`].
+const MAX_ATTEMPT_INTERVAL: Duration = Duration::from_millis(240);
 
 /// Connection with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -82,19 +82,26 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     socket.connect(address).await
 }
 
-/// Connects to a pod that has just started, with up to three overlapping attempts.
+/// Connects to a pod that is likely to drop a SYN, which the kernel would retransmit only after a
+/// second. Its listen backlog may be full, or a NetworkPolicy may not include the new pod yet.
 ///
-/// A NetworkPolicy can drop the first SYN while this node's rules do not include the pod yet. The
-/// kernel would retransmit the SYN only after a second.
+/// The first attempt stays open, in case the pod is only far away. Each further attempt replaces
+/// its predecessor.
 pub(crate) async fn connect_hedged(address: SocketAddr) -> io::Result<TcpStream> {
-    let connect_after = |delay| async move {
-        tokio::time::sleep(delay).await;
-        connect(address).await
+    let further_attempts = async {
+        let mut interval = SECOND_ATTEMPT_DELAY;
+        tokio::time::sleep(interval).await;
+        loop {
+            interval = MAX_ATTEMPT_INTERVAL.min(interval * 2);
+            if let Ok(result) = tokio::time::timeout(interval, connect(address)).await {
+                return result;
+            }
+        }
     };
     tokio::select! {
+        biased;
         result = connect(address) => result,
-        result = connect_after(SECOND_ATTEMPT_DELAY) => result,
-        result = connect_after(THIRD_ATTEMPT_DELAY) => result,
+        result = further_attempts => result,
     }
 }
 

@@ -1,23 +1,29 @@
 //! Services as the gateway sees them: selection of an endpoint, and the pools of connections to it.
 //!
 //! An [`Upstream`] is one port of a Service, and an [`Endpoint`] is one address behind it. A
-//! request uses a pooled connection through a [`Lease`]. A periodic *sweep* closes idle
-//! connections.
+//! request needs a [`Ticket`] of an endpoint, and then uses a pooled connection through a
+//! [`Lease`]. A periodic *sweep* closes idle connections.
 //!
 //! An endpoint can be:
 //!
 //! - *avoided*: connecting failed recently, so other endpoints are preferred for a few sweeps;
-//! - *removed*: the configuration no longer lists it, so requests that have already selected it are
-//!   sent only for a short time;
+//! - *silent*: it does not respond, so other endpoints are preferred (see [`silence`]);
+//! - *removed*: the configuration no longer lists it, so it gets no further request (see
+//!   [`removal`]);
 //! - *abandoned*: it was removed and its node is unreachable, so requests that are safe to repeat
 //!   stop waiting for it.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+mod pacing;
+mod removal;
+mod silence;
+
+use std::collections::{HashMap, HashSet};
 use std::error::Error as _;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use gateway_core::error_counts::failures::GatewayError;
@@ -34,6 +40,9 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use self::pacing::{CONNECT_TIMEOUT, Pacing, Slot};
+use self::removal::{Alternative, Claim, Removal};
+use self::silence::Silence;
 use crate::BoxError;
 use crate::hold::Hold;
 use crate::last_error::LastError;
@@ -54,12 +63,6 @@ const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_millis(500);
 /// Number of sweeps for which an endpoint is avoided after a connection to it could not be
 /// established.
 const AVOIDED_SWEEPS: u8 = 3;
-/// Maximum time for establishing a connection, including TLS. Allows for one lost packet.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Time after the removal of an endpoint in which it still gets the requests that have selected it.
-/// It is below the 2 seconds for which the agent delays the stop of the pod, and above the second
-/// that a retransmitted SYN takes.
-const MAX_DELAY_AFTER_REMOVAL: Duration = Duration::from_millis(1250);
 /// Maximum number of concurrent requests on a connection of HTTP/2. Servers should allow that many
 /// (RFC 9113, 6.5.2).
 const MAX_STREAMS: usize = 100;
@@ -96,8 +99,9 @@ pub(crate) struct Endpoint {
     pub(crate) last_error: LastError,
     /// Connection pools, by the index of the worker.
     pools: Box<[Mutex<Vec<Pooled>>]>,
-    /// Time at which it was removed from a service that has or awaits another endpoint.
-    removed_at: OnceLock<Instant>,
+    pacing: Pacing,
+    silence: Silence,
+    removal: Arc<Removal>,
     /// Cancelled when the endpoint is removed because its node is unreachable. One for each worker,
     /// because waiting takes a lock.
     abandoned: Box<[CancellationToken]>,
@@ -119,12 +123,21 @@ enum Sender {
     Http2(http2::SendRequest<BackendBody>, Arc<()>),
 }
 
+/// Permission for one attempt to use an endpoint.
+pub(crate) struct Ticket {
+    claim: Claim,
+    /// Present if the attempt is paced, until it has a connection.
+    slot: Option<Slot>,
+}
+
 /// Use of a connection by one request, until the end of its response.
 pub(crate) struct Lease {
     endpoint: Arc<Endpoint>,
     worker: usize,
     /// Taken when the lease is dropped.
     sender: Option<Sender>,
+    /// `None` for a response that never ends by itself.
+    _claim: Option<Claim>,
 }
 
 /// Attempt that failed without a response.
@@ -177,7 +190,9 @@ impl Upstream {
                     warning_throttle: Throttle::default(),
                     last_error: LastError::default(),
                     pools: (0..workers).map(|_| Mutex::default()).collect(),
-                    removed_at: OnceLock::new(),
+                    pacing: Pacing::new(),
+                    silence: Silence::default(),
+                    removal: Arc::default(),
                     abandoned: (0..workers).map(|_| CancellationToken::new()).collect(),
                 }),
             };
@@ -196,8 +211,9 @@ impl Upstream {
         }
     }
 
-    /// Selects an endpoint by round robin. Falls back to an avoided endpoint, and last to `failed`,
-    /// the endpoint of the previous attempt. Returns `None` if the service has no endpoints.
+    /// Selects an endpoint by round robin. Falls back to a silent endpoint, then to an avoided
+    /// endpoint, and last to `failed`, the endpoint of the previous attempt. Returns `None` if the
+    /// service has no endpoints.
     pub(crate) fn pick(&self, failed: Option<SocketAddr>) -> Option<Arc<Endpoint>> {
         let start = self
             .next
@@ -209,7 +225,11 @@ impl Upstream {
             .chain(head)
             .filter(|endpoint| Some(endpoint.address) != failed);
 
-        if let Some(endpoint) = candidates.clone().find(|endpoint| !endpoint.is_avoided()) {
+        let mut reachable = candidates.clone().filter(|endpoint| !endpoint.is_avoided());
+        let responding = reachable
+            .clone()
+            .find(|endpoint| !endpoint.silence.is_silent());
+        if let Some(endpoint) = responding.or_else(|| reachable.next()) {
             return Some(endpoint.clone());
         }
         candidates.next().or(tail.first()).cloned()
@@ -233,36 +253,33 @@ impl Upstream {
         errors.min_by_key(|error| error.age_seconds)
     }
 
-    /// Marks the endpoints that `successor` lacks as removed, and abandons those with one of the
-    /// `unreachable` addresses.
-    pub(crate) fn remove_endpoints(&self, unreachable: &BTreeSet<IpAddr>, successor: &Upstream) {
-        let remaining: HashSet<_> = successor
-            .endpoints
-            .iter()
-            .map(|endpoint| endpoint.address)
-            .collect();
-        let has_alternative = !remaining.is_empty() || successor.holds_requests;
+    /// Marks the endpoints that `successor` lacks as removed, and returns them. `successor` is this
+    /// service in the next configuration.
+    pub(crate) fn remove_endpoints(&self, successor: Option<&Upstream>) -> Vec<Weak<Endpoint>> {
+        let alternative = match successor {
+            None => Alternative::OtherService,
+            Some(next) if next.endpoints.is_empty() && !next.holds_requests => Alternative::Nowhere,
+            Some(_) => Alternative::OtherEndpoint,
+        };
+        let mut remaining = HashSet::new();
+        if let Some(successor) = successor {
+            remaining.extend(successor.endpoints.iter().map(Arc::as_ptr));
+        }
 
+        let mut removed = Vec::new();
         for endpoint in &self.endpoints {
-            if remaining.contains(&endpoint.address) {
-                continue;
-            }
-            // Without an alternative, trying the old endpoint is better than failing the request.
-            if has_alternative {
-                endpoint.removed_at.get_or_init(Instant::now);
-            }
-            if unreachable.contains(&endpoint.address.ip()) {
-                endpoint
-                    .abandoned
-                    .iter()
-                    .for_each(CancellationToken::cancel);
+            if !remaining.contains(&Arc::as_ptr(endpoint)) {
+                endpoint.removal.begin(alternative);
+                removed.push(Arc::downgrade(endpoint));
             }
         }
+        removed
     }
 
-    /// Closes idle connections, and counts down the time for which endpoints are avoided.
+    /// Closes idle connections, and counts the time for which endpoints are avoided or silent.
     pub(crate) fn sweep(&self) {
         for endpoint in &self.endpoints {
+            endpoint.silence.sweep();
             endpoint.avoided_sweeps.store(
                 endpoint
                     .avoided_sweeps
@@ -293,9 +310,44 @@ impl Endpoint {
         self.avoided_sweeps.load(Ordering::Relaxed) > 0
     }
 
-    /// Sends a request whose head is normalized, and returns the head of the response. `may_reuse`
-    /// allows a pooled connection. `route` is only used for logging.
-    pub(crate) async fn send(
+    /// Whether the endpoint is removed, but requests still use it.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.removal.is_busy()
+    }
+
+    /// Makes the requests that are safe to repeat stop waiting for this endpoint.
+    pub(crate) fn abandon(&self) {
+        self.abandoned.iter().for_each(CancellationToken::cancel);
+    }
+
+    /// Returns the ticket for an attempt. With `paced_until`, waits for its turn (see [`pacing`]).
+    ///
+    /// # Errors
+    /// If the endpoint is removed, accepts no connection during the wait, or the time is over.
+    pub(crate) async fn ticket(
+        &self,
+        paced_until: Option<tokio::time::Instant>,
+    ) -> io::Result<Ticket> {
+        let claim = self.removal.claim().ok_or_else(removed_error)?;
+        let is_paced = paced_until.is_some();
+        let Some(deadline) = paced_until else {
+            return Ok(Ticket { claim, slot: None });
+        };
+
+        // Box the future, so that it does not enlarge the futures of requests that are not paced.
+        let wait = Box::pin(async {
+            tokio::select! {
+                biased;
+                () = self.removal.replaced(is_paced) => Err(removed_error()),
+                slot = self.pacing.wait_for_slot(deadline) => slot,
+            }
+        });
+        let slot = Some(wait.await?);
+        Ok(Ticket { claim, slot })
+    }
+
+    /// Like [`Endpoint::send`], for a request that is neither paced nor retried.
+    pub(crate) async fn send_once(
         self: &Arc<Self>,
         worker: usize,
         head: Parts,
@@ -303,9 +355,22 @@ impl Endpoint {
         may_reuse: bool,
         route: &str,
     ) -> Result<(Response<Incoming>, Lease), SendError> {
-        self.check_not_removed()
-            .map_err(|error| SendError::not_connected(error.into()))?;
+        let ticket = self.ticket(None).await.map_err(SendError::not_connected)?;
+        self.send(ticket, worker, head, body, may_reuse, route)
+            .await
+    }
 
+    /// Sends a request whose head is normalized, and returns the head of the response. `may_reuse`
+    /// allows a pooled connection. `route` is only used for logging.
+    pub(crate) async fn send(
+        self: &Arc<Self>,
+        mut ticket: Ticket,
+        worker: usize,
+        head: Parts,
+        body: BackendBody,
+        may_reuse: bool,
+        route: &str,
+    ) -> Result<(Response<Incoming>, Lease), SendError> {
         // HTTP/2 has no upgrades.
         let is_upgrade = head.headers.contains_key(header::UPGRADE);
         let protocol = if is_upgrade {
@@ -329,22 +394,36 @@ impl Endpoint {
         let mut sender = match pooled {
             Some(sender) => sender,
             // Box the future, because a handshake needs much more state than a request.
-            None => Box::pin(self.handshake(protocol, worker, route))
+            None => Box::pin(self.handshake(&mut ticket, protocol, worker, route))
                 .await
                 .map_err(SendError::not_connected)?,
         };
 
+        // A pooled connection needs no place in the listen backlog.
+        if ticket.slot.take().is_some() {
+            self.pacing.record_progress();
+        }
+
+        self.silence.record_request();
         let result = match &mut sender {
             Sender::Http1(sender) => sender.try_send_request(request).await,
             Sender::Http2(sender, _) => sender.try_send_request(request).await,
         };
         let response = result.map_err(|error| SendError::from_hyper(error, is_reused))?;
+        self.silence.record_response();
+
+        let claim = if is_event_stream(&response) {
+            None
+        } else {
+            Some(ticket.claim)
+        };
         Ok((
             response,
             Lease {
                 endpoint: self.clone(),
                 worker,
                 sender: Some(sender),
+                _claim: claim,
             },
         ))
     }
@@ -357,17 +436,6 @@ impl Endpoint {
             outcome: Outcome::ReusedConnectionLost,
             failure: Failure::BackendUnavailable,
             cause: "the node of the endpoint is unreachable".into(),
-        }
-    }
-
-    /// Fails if the pod could be stopped before it has responded. A request that was not sent can
-    /// go to another endpoint.
-    fn check_not_removed(&self) -> io::Result<()> {
-        match self.removed_at.get() {
-            Some(removed_at) if removed_at.elapsed() > MAX_DELAY_AFTER_REMOVAL => Err(
-                io::Error::other("the endpoint was removed from the service"),
-            ),
-            _ => Ok(()),
         }
     }
 
@@ -459,6 +527,7 @@ impl Endpoint {
     /// Opens an HTTP connection, and spawns the task that drives it.
     async fn handshake(
         &self,
+        ticket: &mut Ticket,
         protocol: BackendProtocol,
         worker: usize,
         route: &str,
@@ -469,7 +538,7 @@ impl Endpoint {
             b"http/1.1"
         };
         let may_encrypt = true;
-        let stream = TokioIo::new(self.connect(may_encrypt, Some(alpn), route).await?);
+        let stream = TokioIo::new(self.connect(ticket, may_encrypt, Some(alpn), route).await?);
 
         // An error of a connection also fails its requests, and is reported there.
         if protocol == BackendProtocol::Http1 {
@@ -499,29 +568,50 @@ impl Endpoint {
 
     /// Establishes a connection. With `may_encrypt`, it uses the TLS settings of the service, and
     /// offers `alpn`.
+    ///
+    /// # Errors
+    /// If connecting fails or times out (see [`is_backlog_full`]), or the endpoint is replaced.
     pub(crate) async fn connect(
         &self,
+        ticket: &mut Ticket,
         may_encrypt: bool,
         alpn: Option<&[u8]>,
         route: &str,
     ) -> io::Result<Box<dyn Stream>> {
+        let slot = ticket.slot.take();
+        let is_paced = slot.is_some();
         let connect = async {
-            let stream = if self.is_starting.load(Ordering::Relaxed) {
+            let stream = if is_paced || self.is_starting.load(Ordering::Relaxed) {
                 let stream = Box::pin(tcp::connect_hedged(self.address)).await?;
                 self.is_starting.store(false, Ordering::Relaxed);
                 stream
             } else {
                 tcp::connect(self.address).await?
             };
+            if let Some(slot) = slot {
+                slot.release_when_acknowledged(stream.as_raw_fd());
+            }
+
             let stream: Box<dyn Stream> = match &self.tls {
                 Some(tls) if may_encrypt => Box::new(tls.connect(stream, alpn).await?),
                 _ => Box::new(tcp::PlainStream(stream)),
             };
+            self.pacing.record_progress();
             io::Result::Ok(stream)
         };
 
-        let result = match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
+        let progress = self.pacing.progress();
+        let attempt = tokio::select! {
+            biased;
+            () = self.removal.replaced(is_paced) => return Err(removed_error()),
+            attempt = tokio::time::timeout(CONNECT_TIMEOUT, connect) => attempt,
+        };
+        let result = match attempt {
             Ok(result) => result,
+            Err(_) if self.pacing.progress() != progress => Err(io::Error::new(
+                io::ErrorKind::ResourceBusy,
+                "timed out, although the endpoint accepts other connections",
+            )),
             Err(elapsed) => Err(elapsed.into()),
         };
         let avoided_sweeps = if result.is_ok() { 0 } else { AVOIDED_SWEEPS };
@@ -536,10 +626,24 @@ impl Endpoint {
             warn!(%error, route, "the gateway cannot connect to the endpoint {}", self.address);
         }
 
-        let stream = result?;
-        self.check_not_removed()?;
-        Ok(stream)
+        result
     }
+}
+
+fn removed_error() -> io::Error {
+    io::Error::other("the endpoint was removed from the service")
+}
+
+/// Whether a connection has timed out while the endpoint accepted other connections. The endpoint
+/// is then only slow, so the request can queue for it.
+pub(crate) fn is_backlog_full(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::ResourceBusy
+}
+
+/// Whether a response consists of server-sent events.
+fn is_event_stream(response: &Response<Incoming>) -> bool {
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"))
 }
 
 // === impl Pooled ===
@@ -589,12 +693,19 @@ impl SendError {
         }
     }
 
-    fn not_connected(cause: BoxError) -> SendError {
+    pub(crate) fn not_connected(cause: impl Into<BoxError>) -> SendError {
         SendError {
             outcome: Outcome::NotProcessed,
             failure: Failure::BackendUnavailable,
-            cause,
+            cause: cause.into(),
         }
+    }
+
+    /// See [`is_backlog_full`].
+    pub(crate) fn is_backlog_full(&self) -> bool {
+        self.cause
+            .downcast_ref::<io::Error>()
+            .is_some_and(is_backlog_full)
     }
 
     fn from_hyper(error: TrySendError<Request<BackendBody>>, is_reused: bool) -> SendError {

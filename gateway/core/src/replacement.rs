@@ -10,10 +10,12 @@ use std::time::Duration;
 use crate::model::Service;
 
 /// Time without endpoints after which new requests fail at once. It covers a failed release and its
-/// rollback.
+/// rollback. A time is right here, because nobody can confirm that a pod will never come. It
+/// confirms nothing: clients only get their error sooner, and an endpoint is used when it appears.
 const STOPPED_PERIOD: Duration = Duration::from_secs(60);
 /// Time for which a new endpoint may refuse connections. A pod without a readiness probe becomes an
-/// endpoint before it listens.
+/// endpoint before it listens, and nothing but time tells it from a pod that never will. Requests
+/// that are already held keep retrying afterwards. With a probe, readiness is the acknowledgement.
 const STARTING_PERIOD: Duration = Duration::from_secs(10);
 
 /// Replacement of the last pod of a service, as one gateway process sees it. Times are durations

@@ -1,7 +1,8 @@
 //! Gateway process, as the agent sees it. Dropping this handle leaves the process running.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, TcpListener};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::process::Stdio;
@@ -197,6 +198,21 @@ impl Process {
             warn!(%error, "cannot ping the gateway process; will retry at the next change");
         }
         Ok(self)
+    }
+
+    /// Returns the addresses of the removed endpoints that requests still use. A process that fails
+    /// to reply is killed, which ends its requests. The supervisor then notices the exit.
+    pub(super) async fn busy_addresses(&mut self) -> BTreeSet<IpAddr> {
+        let reply = self.call(&Command::BusyAddresses, &[]).await;
+        match reply.and_then(|(json, _)| serde_json::from_str(&json).map_err(io::Error::from)) {
+            Ok(addresses) => addresses,
+            Err(error) => {
+                warn!(%error, "cannot ask the gateway process for its requests, killing it");
+                // Fails if the process has already exited.
+                let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
+                BTreeSet::new()
+            }
+        }
     }
 
     /// Returns when the process accepts no more connections. It exits after its last connection, or

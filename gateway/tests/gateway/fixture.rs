@@ -1,6 +1,7 @@
 //! Supervised gateway in the network namespace of a test, configurations, and clients.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub struct Gateway {
     pub config: watch::Sender<Arc<Config>>,
     pub options: Options,
     pub errors: Arc<Mutex<Vec<ListenError>>>,
+    applied: watch::Sender<Arc<Config>>,
+    busy_addresses: watch::Sender<BTreeSet<IpAddr>>,
     /// All processes that were started.
     processes: Arc<Mutex<Vec<(u32, std::os::fd::OwnedFd)>>>,
     dir: tempfile::TempDir,
@@ -57,6 +60,8 @@ impl Gateway {
                 trusted_proxies: Default::default(),
             },
             errors: Arc::default(),
+            applied: watch::Sender::default(),
+            busy_addresses: watch::Sender::default(),
             processes: Arc::default(),
             // Longer than the address of a Unix socket can be.
             dir: tempfile::Builder::new()
@@ -113,7 +118,11 @@ impl Gateway {
         let task = AGENT.spawn(gateway::supervise(
             settings,
             self.config.subscribe(),
-            gateway::Progress::default(),
+            gateway::Progress {
+                applied: self.applied.clone(),
+                busy_addresses: self.busy_addresses.clone(),
+                ..Default::default()
+            },
             Box::new(report),
             shutdown.clone(),
         ));
@@ -132,6 +141,17 @@ impl Gateway {
 
     pub fn configure(&self, config: Config) {
         self.config.send_replace(Arc::new(config));
+    }
+
+    /// Like [`Gateway::configure`], but waits until the process has confirmed the configuration.
+    pub async fn apply(&self, config: Config) {
+        self.configure(config);
+        until(async || Arc::ptr_eq(&self.applied.borrow(), &self.config.borrow())).await;
+    }
+
+    /// Whether requests use a removed endpoint.
+    pub fn is_busy(&self) -> bool {
+        !self.busy_addresses.borrow().is_empty()
     }
 
     /// Returns the directory in `/proc` of each process that was started.

@@ -87,6 +87,29 @@ pub async fn waiting_request_leaves_an_unreachable_endpoint() {
     assert!(tokio::join!(is_served(), lose_node).0);
 }
 
+pub async fn endpoint_that_never_responds_is_avoided() {
+    let backend = Backend::start().await;
+    let stalled = TcpListener::bind("127.0.0.2:0").await.unwrap();
+    let endpoints = [stalled.local_addr().unwrap(), backend.address];
+    let _gateway = Gateway::start(http_config(route("web"), &endpoints)).await;
+
+    // Round robin would send every second request to the stalled endpoint.
+    let receive_request = async || {
+        let (connection, _) = stalled.accept().await.unwrap();
+        connection.readable().await.unwrap();
+    };
+    until(async || {
+        for _ in 0..5 {
+            tokio::select! {
+                is_served = is_served() => assert!(is_served),
+                () = receive_request() => return false,
+            }
+        }
+        true
+    })
+    .await;
+}
+
 pub async fn wildcard_and_specific_address_share_a_port() {
     let backend = Backend::start().await;
     let mut config = http_config(route("web"), &[backend.address]);

@@ -2,18 +2,17 @@
 //! successor.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use gateway_core::model::{Config, Protocol, Service, StreamRoute};
-use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::backend::Backend;
 use crate::fixture::{
-    Client, Gateway, backends, config, connect, exchange, get, http_config, listener, route,
-    service, until,
+    Client, Gateway, backends, config, connect, exchange, get, http_config, route, service, until,
 };
 
 async fn post(path: &'static str) -> (u16, String) {
@@ -30,17 +29,47 @@ async fn held_requests(
     count: usize,
     path: &'static str,
 ) -> (Gateway, Vec<JoinHandle<(u16, String)>>) {
-    let web = Service {
-        awaits_pod: true,
-        ..Service::default()
-    };
-    let gateway = Gateway::start(config(vec![("", Protocol::Http(vec![route("web")]))], web)).await;
+    let gateway = Gateway::start(awaiting_pod()).await;
     let requests: Vec<_> = (0..count).map(|_| tokio::spawn(post(path))).collect();
 
     until(async || gateway.metric("connections_total").await == Some(count as u64)).await;
     sleep(Duration::from_millis(100)).await;
     assert!(!requests.iter().any(JoinHandle::is_finished));
     (gateway, requests)
+}
+
+/// Returns a listener whose backlog is filled by the returned connection, so it drops each SYN.
+async fn full_listener() -> (TcpListener, TcpStream) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let listener = socket.listen(0).unwrap();
+    let waiting = TcpStream::connect(listener.local_addr().unwrap()).await;
+    (listener, waiting.unwrap())
+}
+
+/// Returns the number of sockets in the network of the test that are in the state SYN-SENT.
+fn connecting_sockets() -> usize {
+    let table = std::fs::read_to_string("/proc/thread-self/net/tcp").unwrap();
+    table
+        .lines()
+        .filter(|line| line.split_whitespace().nth(3) == Some("02"))
+        .count()
+}
+
+/// Returns a configuration in which the service `shop` has taken the place of `web`.
+fn renamed(endpoint: SocketAddr) -> Config {
+    Config {
+        services: [("shop".to_owned(), service(&[endpoint]))].into(),
+        ..http_config(route("shop"), &[])
+    }
+}
+
+fn awaiting_pod() -> Config {
+    let web = Service {
+        awaits_pod: true,
+        ..Service::default()
+    };
+    config(vec![("", Protocol::Http(vec![route("web")]))], web)
 }
 
 pub async fn held_requests_reach_the_next_pod_once() {
@@ -68,11 +97,7 @@ pub async fn held_request_waits_for_a_pod_that_accepts_it_late() {
 pub async fn held_request_follows_a_renamed_service() {
     let (gateway, mut requests) = held_requests(1, "/order").await;
     let backend = Backend::start().await;
-    let services = [("shop".to_owned(), service(&[backend.address]))].into();
-    gateway.configure(Config {
-        services,
-        ..http_config(route("shop"), &[])
-    });
+    gateway.configure(renamed(backend.address));
     assert_eq!(
         requests.remove(0).await.unwrap(),
         (200, "POST /order body".to_owned())
@@ -81,23 +106,45 @@ pub async fn held_request_follows_a_renamed_service() {
 
 pub async fn held_requests_are_paced_for_a_renamed_service_that_is_already_running() {
     let (gateway, requests) = held_requests(40, "/hang").await;
-    let backend = Backend::start().await;
-    let services = [("shop".to_owned(), service(&[backend.address]))].into();
+    let (pod, _waiting) = full_listener().await;
+    gateway.configure(renamed(pod.local_addr().unwrap()));
 
-    let renamed = Instant::now();
-    gateway.configure(Config {
-        services,
-        ..http_config(route("shop"), &[])
-    });
+    // Eight requests connect, each with up to two sockets. The table is not read atomically.
+    until(async || connecting_sockets() > 8).await;
+    assert!(connecting_sockets() < 30);
+
+    // Established connections let the others go on, although no response arrives.
+    rustix::net::listen(&pod, 5).unwrap();
+    let backend = Backend::on(pod, None);
     until(async || backend.requests().len() == 40).await;
-
-    // Without responses, the last four requests wait for nine turns of 25 ms.
-    assert!(
-        renamed.elapsed() >= Duration::from_millis(225),
-        "{:?}",
-        renamed.elapsed()
-    );
     requests.iter().for_each(JoinHandle::abort);
+}
+
+pub async fn held_request_does_not_miss_a_pod_that_is_removed_at_once() {
+    let (gateway, mut requests) = held_requests(1, "/order").await;
+    let (pod, _waiting) = full_listener().await;
+    gateway.configure(http_config(route("web"), &[pod.local_addr().unwrap()]));
+    until(async || connecting_sockets() > 0).await;
+
+    gateway.apply(awaiting_pod()).await;
+    assert!(gateway.is_busy());
+
+    let _backend = Backend::on(pod, None);
+    assert_eq!(requests.remove(0).await.unwrap().0, 200);
+    until(async || !gateway.is_busy()).await;
+}
+
+pub async fn retried_request_follows_a_renamed_service() {
+    let (pod, _waiting) = full_listener().await;
+    let gateway = Gateway::start(http_config(route("web"), &[pod.local_addr().unwrap()])).await;
+    let request = tokio::spawn(post("/order"));
+    until(async || connecting_sockets() > 0).await;
+    gateway.apply(awaiting_pod()).await;
+    until(async || has_retried(&gateway).await).await;
+
+    let backend = Backend::start().await;
+    gateway.configure(renamed(backend.address));
+    assert_eq!(request.await.unwrap(), (200, "POST /order body".to_owned()));
 }
 
 pub async fn held_request_fails_when_no_pod_is_expected_any_more() {
@@ -116,42 +163,45 @@ pub async fn removed_endpoint_is_in_use_until_its_response_has_ended() {
     let mut client = Client::http1(connect().await).await;
     let response = client.begin("/hang-in-body", "").await.unwrap();
 
-    gateway.configure(http_config(route("web"), &[]));
-    until(async || {
-        exchange(connect().await, &get("a.test", "/"))
-            .await
-            .starts_with("HTTP/1.1 503")
-    })
-    .await;
-    let finished = tokio::spawn(gateway::finish_requests(gateway.dir().to_owned()));
-    sleep(Duration::from_millis(100)).await;
-    assert!(!finished.is_finished());
+    gateway.apply(http_config(route("web"), &[])).await;
+    assert!(gateway.is_busy());
 
+    // After ten seconds, the endpoint would be released anyway.
     drop((response, client));
-    timeout(Duration::from_millis(1500), finished)
-        .await
-        .unwrap()
-        .unwrap();
+    let released = until(async || !gateway.is_busy());
+    timeout(Duration::from_secs(5), released).await.unwrap();
 }
 
-/// Removes the endpoint that the only client has selected, and waits for longer than it may still
-/// get that request.
-async fn remove_endpoint(gateway: &Gateway, mut config: Config) {
-    until(async || gateway.metric("connections_total").await == Some(1)).await;
+pub async fn long_poll_does_not_keep_a_removed_endpoint_for_ever() {
+    let backend = Backend::start().await;
+    let gateway = Gateway::start(http_config(route("web"), &[backend.address])).await;
+    let request = tokio::spawn(post("/hang"));
+    until(async || backend.requests().len() == 1).await;
 
-    // A response on a new listener shows that the configuration is in force.
-    let address = "127.0.0.1:81";
-    config
-        .listeners
-        .push(listener(address, vec![("", Protocol::Http(Vec::new()))]));
-    gateway.configure(config);
-    until(async || match TcpStream::connect(address).await {
-        Ok(stream) => !exchange(stream, &get("a.test", "/")).await.is_empty(),
-        Err(_) => false,
-    })
-    .await;
+    gateway.apply(awaiting_pod()).await;
+    assert!(gateway.is_busy());
+    until(async || !gateway.is_busy()).await;
+    assert!(!request.is_finished());
+    request.abort();
+}
 
-    sleep(Duration::from_millis(1300)).await;
+pub async fn event_stream_does_not_keep_a_removed_endpoint() {
+    let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let gateway = Gateway::start(http_config(route("web"), &[pod.local_addr().unwrap()])).await;
+    let mut client = connect().await;
+    client
+        .write_all(get("a.test", "/").as_bytes())
+        .await
+        .unwrap();
+
+    let (mut stream, _) = pod.accept().await.unwrap();
+    stream.read_u8().await.unwrap();
+    let response = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\ndata: 1\n\n";
+    stream.write_all(response).await.unwrap();
+    client.read_u8().await.unwrap();
+
+    gateway.apply(awaiting_pod()).await;
+    assert!(!gateway.is_busy());
 }
 
 async fn has_retried(gateway: &Gateway) -> bool {
@@ -166,23 +216,18 @@ async fn has_retried(gateway: &Gateway) -> bool {
 async fn check_late_connection(protocol: Protocol) {
     let with_service = |web| config(vec![("", protocol.clone())], web);
 
-    // One connection fills the listen backlog. A further SYN is dropped, and repeated each second.
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let full = socket.listen(0).unwrap();
+    let (full, _waiting) = full_listener().await;
     let address = full.local_addr().unwrap();
-    let _waiting = TcpStream::connect(address).await.unwrap();
 
     let gateway = Gateway::start(with_service(service(&[address]))).await;
     let request = tokio::spawn(post("/order"));
-    remove_endpoint(
-        &gateway,
-        with_service(Service {
+    until(async || connecting_sockets() > 0).await;
+    gateway
+        .apply(with_service(Service {
             awaits_pod: true,
             ..Service::default()
-        }),
-    )
-    .await;
+        }))
+        .await;
     let previous = Backend::on(full, None);
     until(async || request.is_finished() || has_retried(&gateway).await).await;
 
@@ -217,7 +262,8 @@ async fn send_late_body(next: &[SocketAddr]) -> Vec<String> {
                 expect: 100-continue\r\n\r\n";
     client.write_all(head.as_bytes()).await.unwrap();
     client.readable().await.unwrap();
-    remove_endpoint(&gateway, http_config(route("web"), next)).await;
+    gateway.apply(http_config(route("web"), next)).await;
+    assert!(!gateway.is_busy());
 
     let response = exchange(client, "body").await;
     assert!(response.contains("HTTP/1.1 200"), "{response}");

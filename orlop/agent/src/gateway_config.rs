@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,9 +93,9 @@ impl NodeGateway {
         self.endpoints.subscribe()
     }
 
-    /// Runs the gateway until `shutdown`. Its process exists only while a fragment has a virtual host. `synced_revision`
-    /// receives the highest resource version of EndpointSlices that is in effect, and `sockets` the addresses on which the
-    /// gateway listens.
+    /// Runs the gateway until `shutdown`. Its process exists only while a fragment has a virtual
+    /// host. `synced_revision` receives which removals of endpoints the gateway confirms, and
+    /// `sockets` the addresses on which the gateway listens.
     pub async fn run(
         self,
         informers: InformerFactory,
@@ -133,8 +132,17 @@ impl NodeGateway {
             }
         };
         let (configured, revisions) = watch::channel(synced_revision.borrow().revision);
-        let publish =
-            publish_synced_revisions(settings.state_dir.clone(), revisions, synced_revision);
+        let progress = Progress {
+            applied,
+            busy_addresses: watch::Sender::default(),
+            sockets,
+            failures,
+        };
+        let publish = publish_progress(
+            revisions,
+            progress.busy_addresses.subscribe(),
+            synced_revision,
+        );
         let follow = async {
             loop {
                 let config = desired.borrow().clone();
@@ -163,7 +171,7 @@ impl NodeGateway {
             }
         };
         tokio::select! {
-            () = gateway::supervise(settings, config, Progress { applied, sockets, failures }, Box::new(report), shutdown) => {}
+            () = gateway::supervise(settings, config, progress, Box::new(report), shutdown) => {}
             () = follow => {}
             () = publish => {}
             () = idle => {}
@@ -173,17 +181,29 @@ impl NodeGateway {
     }
 }
 
-/// Passes on each revision that the gateway has, once its requests to the removed endpoints have ended. Their pods then
-/// get the stop signal, at which many programs exit without finishing a request.
-async fn publish_synced_revisions(
-    state_dir: PathBuf,
-    mut configured: watch::Receiver<u64>,
-    synced: watch::Sender<GatewayProgress>,
+/// Passes on each revision that the gateway has, with the removed endpoints that its requests still
+/// use. The pods of all other removed endpoints then get the stop signal, at which many programs
+/// exit without finishing a request.
+async fn publish_progress(
+    mut revisions: watch::Receiver<u64>,
+    mut busy_addresses: watch::Receiver<BTreeSet<IpAddr>>,
+    published: watch::Sender<GatewayProgress>,
 ) {
-    while configured.changed().await.is_ok() {
-        let revision = *configured.borrow_and_update();
-        gateway::finish_requests(state_dir.clone()).await;
-        synced.send_modify(|progress| progress.revision = revision);
+    loop {
+        // Read the revision first, so that the addresses are never older than the revision.
+        let revision = *revisions.borrow_and_update();
+        let progress = GatewayProgress {
+            revision,
+            busy_addresses: busy_addresses.borrow_and_update().clone(),
+        };
+        if *published.borrow() != progress {
+            published.send_replace(progress);
+        }
+
+        tokio::select! {
+            changed = revisions.changed() => if changed.is_err() { return },
+            Ok(()) = busy_addresses.changed() => {}
+        }
     }
 }
 

@@ -12,6 +12,9 @@ use super::{MAX_HOLD, Phase, Report, State, Usage};
 
 /// Time after which requests no longer wait for the controller, but use the endpoints that there
 /// are. Without it, an outage of the servers would block a Service whose pods run.
+///
+/// The timeout only opens another path. If the controller stops the pods after all, their nodes
+/// wait until this gateway has removed the endpoints and finished its requests, as for any pod.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum idle time. Users can write the state, and 0 would make a Service with an open request
 /// idle.
