@@ -25,8 +25,8 @@ use crate::{
 /// Fatal error at the start of the agent.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeletError {
-    /// A directory cannot be created.
-    #[error("cannot create the directory {path}")]
+    /// A directory cannot be created, or its disk is not mounted.
+    #[error("cannot use the directory {path}")]
     State {
         /// Path of the directory.
         path: PathBuf,
@@ -135,6 +135,7 @@ async fn run_kubelet(
     tasks.spawn(may_block(serve_drivers(node.clone())));
     tasks.spawn(local_provisioner::run(node.clone()));
     tasks.spawn(server::listener::run(manager.clone()));
+    tasks.spawn(crate::next_images::run(manager.clone()));
     tasks.spawn(crate::shared_volumes::run(manager.clone()));
     tasks.spawn(crate::network_attachments::run(node.clone()));
     tasks.spawn(tunnel::maintain_tunnels(

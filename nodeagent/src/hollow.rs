@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use api_typed::next_images::PullResult;
 use api_typed::object::Object as _;
 use client::core::reflector::CacheChange;
 use client::core::transform::{self, Transform};
@@ -32,6 +33,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio_util::sync::CancellationToken;
 
 use crate::executor;
+use crate::next_images;
 use crate::pod_worker::{ActionExecutor, EventQueue, PodHandle};
 
 /// Maximum number of parallel pod writes of all hollow nodes. Each needs a connection, and a
@@ -123,7 +125,7 @@ fn node_ip(index: usize) -> IpAddr {
 
 /// Runs the pods of all hollow nodes. Uses a single watch of all scheduled pods.
 async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionExecutor>) {
-    let informers = InformerFactory::new(client).with_transform(&TRIM);
+    let informers = InformerFactory::new(client.clone()).with_transform(&TRIM);
     let mut settings = BTreeMap::new();
     for (index, name) in names.into_iter().enumerate() {
         let node_settings = NodeSettings {
@@ -152,6 +154,14 @@ async fn run_pods(names: Vec<String>, client: Client, executor: Arc<dyn ActionEx
                 else {
                     continue;
                 };
+                if let Some(request) = next_images::open_request(&new) {
+                    let client = client.clone();
+                    let pod = new.clone();
+                    tokio::spawn(async move {
+                        next_images::answer(&client, &pod, &request, &PullResult::Pulled).await;
+                    });
+                }
+
                 let uid = new.uid().to_owned();
                 if let Some(handle) = workers.lock().get(&uid) {
                     handle.send(PodEvent::PodUpdated(new.clone()));

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api_typed::next_images::NextImages;
 use cri::{ContainerId, ContainerState};
 use jiff::Timestamp;
 use nodeagent_core::image_gc;
@@ -155,11 +156,12 @@ fn refresh_volumes(manager: &PodManager, round: u32) {
 
 /// Returns the names of the images to keep although no container uses them: the `image` volumes of
 /// all pods, the images of containers that have yet to be created, and, unless the node is under
-/// pressure, the images of the pods whose volumes are replicated to it.
+/// pressure, the [`NextImages`] and the images of the pods whose volumes are replicated to it.
 fn needed_images(manager: &PodManager) -> BTreeSet<String> {
     let handles: Vec<_> = manager.workers().values().cloned().collect();
     let mut names = BTreeSet::new();
-    if manager.node.pressure.borrow().is_empty() {
+    let has_pressure = !manager.node.pressure.borrow().is_empty();
+    if !has_pressure {
         names = manager
             .node
             .volumes
@@ -172,6 +174,9 @@ fn needed_images(manager: &PodManager) -> BTreeSet<String> {
         if !pod::is_terminal(machine.pod()) {
             let containers = pod::all_containers(machine.pod());
             names.extend(containers.filter_map(|container| container.image.clone()));
+            if !has_pressure && let Some(next) = NextImages::of(machine.pod()) {
+                names.extend(next.images);
+            }
         }
     }
     names

@@ -53,7 +53,12 @@ impl ImageManager<'_> {
             .await
     }
 
-    async fn ensure_image(&self, request: ImageRequest<'_>, on_pull: impl FnOnce()) -> Outcome {
+    /// Provides one image, and calls `on_pull` if the image is pulled.
+    pub(crate) async fn ensure_image(
+        &self,
+        request: ImageRequest<'_>,
+        on_pull: impl FnOnce(),
+    ) -> Outcome {
         let name = request.name;
         self.check_namespace([name])?;
         let mut present =

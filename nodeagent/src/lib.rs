@@ -33,6 +33,7 @@ mod machine;
 mod metrics;
 mod netns_tcp;
 mod network_attachments;
+mod next_images;
 mod node_lease;
 mod node_resources;
 mod node_shutdown;

@@ -122,7 +122,8 @@ impl PodManager {
         self.workers().values().map(PodHandle::pod).collect()
     }
 
-    fn informer(&self) -> SharedInformer<Pod> {
+    /// Returns the informer of the pods that are bound to the node.
+    pub(crate) fn informer(&self) -> SharedInformer<Pod> {
         self.node.informers.get(ListScope::fields(format!(
             "spec.nodeName={}",
             self.node.config.node_name

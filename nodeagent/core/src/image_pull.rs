@@ -21,6 +21,11 @@ pub struct ImageRequest<'a> {
 // === impl ImageRequest ===
 
 impl<'a> ImageRequest<'a> {
+    /// Returns an image that is pulled unless the node has it.
+    pub fn if_not_present(name: &'a str) -> Self {
+        Self { name, policy: None }
+    }
+
     /// Returns the container's own image.
     pub fn of_container(container: &'a Container) -> Self {
         Self {

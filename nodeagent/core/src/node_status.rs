@@ -24,10 +24,11 @@ use crate::qos::resource_quantity;
 pub const RUNTIME_HANDLERS: &[&str] = &["runc", nvidia::HANDLERS[0], nvidia::HANDLERS[1]];
 
 /// Features that the API server requires of a node before it accepts a resize that needs them
-/// (KEP-5328). Sorted.
-const DECLARED_FEATURES: [&str; 2] = [
+/// (KEP-5328), and features that controllers ask for. Sorted.
+const DECLARED_FEATURES: [&str; 3] = [
     "InPlacePodLevelResourcesVerticalScaling",
     "InPlacePodVerticalScalingInitContainers",
+    api_typed::next_images::NODE_FEATURE,
 ];
 
 /// Maximum number of images in the status, and of names for each image.

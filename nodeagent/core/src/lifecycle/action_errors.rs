@@ -122,7 +122,7 @@ pub enum ImagePullError {
 
 impl ImagePullError {
     /// Returns the reason in the container's status, the reason of the event, and the message.
-    pub(super) fn describe(&self, name: &str) -> (&'static str, &'static str, String) {
+    pub fn describe(&self, name: &str) -> (&'static str, &'static str, String) {
         match self {
             Self::InvalidName(detail) => (
                 "InvalidImageName",
