@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::heartbeat::SilenceReport;
 use client_core::clock::ClockReading;
 use client_core::reflector::CacheChange;
 use jiff::{SignedDuration, Timestamp};
@@ -41,7 +42,7 @@ impl Plan {
 pub struct FakeCluster {
     pub manager: ControllerManager,
     pub objects: BTreeMap<(String, Key), Value>,
-    /// Responses to [`LiveRead::Path`].
+    /// Responses to [`LiveRead::Path`]. A path without a query also answers all queries.
     pub documents: BTreeMap<String, Value>,
     /// Users and subresources that a [`LiveRead::AccessReview`] allows.
     pub permissions: Vec<(&'static str, &'static str)>,
@@ -275,6 +276,21 @@ impl FakeCluster {
             .update(self.now, |cache| cache.set_api_resources(served));
     }
 
+    /// Reports a heartbeat of each node, except of the node `silent`.
+    pub fn report_heartbeats(&mut self, silent: Option<&str>) {
+        let mut report = SilenceReport::default();
+        for node in self.list("nodes") {
+            let name = text(&node["metadata"]["name"]);
+            let millis = if silent == Some(name.as_str()) {
+                4000
+            } else {
+                0
+            };
+            report.silence_millis.insert(name, millis);
+        }
+        self.poll_heartbeats(&HeartbeatPoll::Report(report));
+    }
+
     /// Passes on the result of a poll for heartbeats.
     pub fn poll_heartbeats(&mut self, poll: &HeartbeatPoll) {
         let _ = self.manager.update(self.now, |cache| {
@@ -438,7 +454,11 @@ impl FakeCluster {
         };
         match live_read {
             _ if !self.server_available => LiveReadResult::Failed("server unavailable".into()),
-            LiveRead::Path(path) => match self.documents.get(path) {
+            LiveRead::Path(path) => match self
+                .documents
+                .get(path)
+                .or_else(|| self.documents.get(path.split_once('?')?.0))
+            {
                 Some(document) => LiveReadResult::Document(Box::new(document.clone())),
                 None => LiveReadResult::Failed(format!("{path} not found")),
             },

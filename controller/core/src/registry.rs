@@ -66,8 +66,10 @@ pub fn manager(settings: &ControllerSettings) -> ControllerManager {
     manager.add(cluster::resource_claim::ResourceClaimController);
     manager.add(cluster::device_taint_eviction::DeviceTaintEvictionController::default());
     manager.add(cluster::resource_quota::ResourceQuotaController);
-    manager.add(workloads::app::AppController::default());
-    manager.add(workloads::auto_rollback::AutoRollbackController::default());
+    manager.add(workloads::app::AppController::new(settings));
+    manager.add(workloads::auto_rollback::AutoRollbackController::new(
+        settings,
+    ));
     manager.add(cluster::preview::PreviewController::default());
     manager
 }

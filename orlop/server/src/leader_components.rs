@@ -183,6 +183,7 @@ impl LeaderComponents {
                 certificate_issuer: Some(Arc::new(ClusterIssuer(self.ca.clone()))),
                 node_lifecycle: self.node_lifecycle.clone(),
                 load_balancer: self.load_balancer.clone(),
+                awaits_nodes: true,
             };
             if is_test {
                 // The original announces these addresses.

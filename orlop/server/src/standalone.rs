@@ -108,6 +108,7 @@ async fn run_controller_manager(arguments: ControllerManagerArgs) -> Result<()> 
         load_balancer: arguments.load_balancer.options(&networks)?,
         node_lifecycle: arguments.node_lifecycle.options(),
         root_ca: ca_bundle(&arguments.kubeconfig)?,
+        awaits_nodes: true,
         ..ControllerSettings::default()
     };
     let client = connect(&arguments.kubeconfig)

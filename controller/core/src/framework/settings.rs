@@ -28,6 +28,9 @@ pub struct ControllerSettings {
     pub root_ca: String,
     /// CA for the built-in signers of CertificateSigningRequests. `None` if this process has none.
     pub certificate_issuer: Option<Arc<dyn CertificateIssuer>>,
+    /// Whether releases wait for the heartbeats and the image pulls of nodes. A simulation whose
+    /// nodes do not report these leaves it off.
+    pub awaits_nodes: bool,
 }
 
 /// Options of the load balancer controller.

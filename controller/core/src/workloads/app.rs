@@ -16,6 +16,7 @@ mod live;
 mod objects;
 mod orphans;
 mod phases;
+mod pulls;
 mod readiness;
 mod rollout;
 mod snapshots;
@@ -26,7 +27,7 @@ mod writers;
 
 use api::rbac::Rule;
 use api_typed::app::{
-    self, APP_LABEL, App, AppObjects, AppSpec, AppStatus, ObjectId, Phase, READY, WorkloadState,
+    self, APP_LABEL, App, AppObjects, AppSpec, AppStatus, ObjectId, Phase, READY,
 };
 use api_typed::condition;
 use api_typed::object::Object as _;
@@ -37,7 +38,7 @@ use k8s_openapi::api::apps::v1::{
     ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
 };
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ServiceAccount};
 
 use self::failure::{APPLY_FAILED, Failure, RevisionError};
 use self::live::LiveObjects;
@@ -48,15 +49,17 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{EventInfo, Plan, PlannedWrite, status_patch};
+use crate::framework::settings::ControllerSettings;
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::Watches;
-use crate::workloads::release_health::{CrashCounter, route_name};
+use crate::workloads::release_health::{CrashCounter, Outages, route_name};
 
 /// Controller of Apps.
-#[derive(Default)]
 pub struct AppController {
+    awaits_nodes: bool,
     live: LiveObjects,
     crashes: CrashCounter,
+    outages: Outages,
     clock_steps: ClockSteps,
 }
 
@@ -94,7 +97,9 @@ impl Controller for AppController {
                     .collect()
             })
             .reads::<PersistentVolumeClaim>()
-            .reads::<ReplicaSet>();
+            .reads::<ReplicaSet>()
+            .reads::<ServiceAccount>();
+        Outages::watch(w);
         w.all_metadata(|this, change| this.live.changed(change));
         w.api_resources(|_, cache, _| cache.all::<App>().map(|app| app.key()).collect());
     }
@@ -154,7 +159,24 @@ impl Controller for AppController {
     }
 }
 
+impl AsRef<Outages> for AppController {
+    fn as_ref(&self) -> &Outages {
+        &self.outages
+    }
+}
+
 impl AppController {
+    /// Creates the controller.
+    pub fn new(settings: &ControllerSettings) -> Self {
+        Self {
+            awaits_nodes: settings.awaits_nodes,
+            live: LiveObjects::default(),
+            crashes: CrashCounter::default(),
+            outages: Outages::new(settings),
+            clock_steps: ClockSteps::default(),
+        }
+    }
+
     /// Replaces the times of a rollout that are in the future, and would delay its deadlines. The
     /// previous leader can have had a wrong clock.
     fn correct_times(&self, status: &mut AppStatus, now: Timestamp) {
@@ -230,6 +252,7 @@ impl AppController {
             stage,
             target: status.target_revision,
             is_rollback: spec.rollback_to.is_some() || history::is_rolled_back(status),
+            awaits_nodes: self.awaits_nodes,
         };
 
         // If an image has started that must stay, the next reconcile continues with that image.
@@ -247,7 +270,9 @@ impl AppController {
         let mut rollout = Rollout::plan(&view, &workloads, status, plan);
         let mut removed = objects::removed(&view, status, &rollout.replaced, plan);
         let obstacle = orphans::replace_deletions(&view, &workloads, &mut removed, status, plan);
+        let nodes = phases::observe_nodes(&self.outages, &view, &mut rollout, cx, plan);
         let phases = Phases {
+            nodes: &nodes,
             controller: self,
             view: &view,
             rollout: &rollout,
@@ -263,11 +288,6 @@ impl AppController {
             .collect();
 
         if let Some(failure) = failure {
-            for workload in &mut status.workloads {
-                if failure.workload == Some(format!("{}/{}", workload.kind, workload.name)) {
-                    workload.state = WorkloadState::Failed;
-                }
-            }
             failure::record(cache, app, status, failure, cx.now);
             // The next reconcile applies the revision that it returns to.
             return Ok(Outcome {
@@ -277,7 +297,7 @@ impl AppController {
         }
         if stage == Stage::Stopped {
             return Ok(Outcome {
-                writes: Vec::new(),
+                writes: vec![rollout.pulls.writes],
                 problem,
             });
         }
@@ -285,8 +305,11 @@ impl AppController {
         let (routes, deletions) = deletions(&phases, status, plan);
         let (requests, stops) = snapshots::writes(&view, status);
         let (objects, workloads) = rollout.take_writes();
+        let pulls = rollout.pulls.writes;
         Ok(Outcome {
-            writes: vec![requests, objects, workloads, stops, routes, deletions],
+            writes: vec![
+                requests, objects, workloads, stops, routes, deletions, pulls,
+            ],
             problem,
         })
     }

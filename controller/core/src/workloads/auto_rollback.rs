@@ -34,19 +34,20 @@ use crate::framework::controller::{Context, Controller, rule};
 use crate::framework::plan::{
     EventInfo, Plan, PlannedWrite, merge_patch_at_revision, status_patch,
 };
+use crate::framework::settings::ControllerSettings;
 use crate::framework::time::ClockSteps;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, PatchType};
 use crate::workloads::deployment::annotations;
 use crate::workloads::deployment::replica_sets::same_template;
-use crate::workloads::release_health::{self, CrashCounter};
+use crate::workloads::release_health::{self, CrashCounter, Outages};
 
 const READ: &[&str] = &["get", "list", "watch"];
 
 /// Controller of [`AUTO_ROLLBACK`].
-#[derive(Default)]
 pub struct AutoRollbackController {
     crashes: CrashCounter,
+    outages: Outages,
     clock_steps: ClockSteps,
 }
 
@@ -66,7 +67,17 @@ impl Controller for AutoRollbackController {
             &["get", "list", "patch", "watch"],
         ),
         rule("apps", &["deployments/status"], &["patch"]),
-        rule("", &["pods", "services"], READ),
+        rule(
+            "",
+            &[
+                "nodes",
+                "persistentvolumeclaims",
+                "persistentvolumes",
+                "pods",
+                "services",
+            ],
+            READ,
+        ),
         rule("networking.k8s.io", &["ingresses"], READ),
         rule(gateway_api::GROUP, &["grpcroutes", "httproutes"], READ),
         release_health::RULE,
@@ -99,6 +110,7 @@ impl Controller for AutoRollbackController {
             .reads::<Ingress>()
             .reads::<HttpRoute>()
             .reads::<GrpcRoute>();
+        Outages::watch(w);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
@@ -166,6 +178,23 @@ impl Controller for AutoRollbackController {
     }
 }
 
+impl AsRef<Outages> for AutoRollbackController {
+    fn as_ref(&self) -> &Outages {
+        &self.outages
+    }
+}
+
+impl AutoRollbackController {
+    /// Creates the controller.
+    pub fn new(settings: &ControllerSettings) -> Self {
+        Self {
+            crashes: CrashCounter::default(),
+            outages: Outages::new(settings),
+            clock_steps: ClockSteps::default(),
+        }
+    }
+}
+
 fn is_enabled(deployment: &Deployment) -> bool {
     deployment.annotation(AUTO_ROLLBACK) == Some("true")
 }
@@ -192,7 +221,7 @@ fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
     let stored = Record::of(rollout.set);
     let mut plan = Plan::default();
     let mut record = rollout.current_record(cx.now);
-    rollout.advance(&mut record, cx, &mut plan);
+    let waiting = rollout.advance(&mut record, cx, &mut plan);
     if !plan.live_reads.is_empty() {
         return plan;
     }
@@ -205,7 +234,10 @@ fn plan_rollout(rollout: &Rollout, cx: &Context) -> Plan {
             .find(|set| Some(revision(set)) == failure.return_to),
         _ => None,
     };
-    let report = rollout.report(&record, target.is_some());
+    let mut report = rollout.report(&record, target.is_some());
+    if let Some(waiting) = waiting {
+        report.message = format!("{}; {waiting}", report.message);
+    }
     let event = |reason| EventInfo::warning(deployment, reason, report.message.clone());
     if stored.as_ref() != Some(&record) {
         let write = write_record(rollout.set, Some(&record));

@@ -6,6 +6,8 @@
 //! *suspect*: it fails the release if *probes*, requests of the cluster itself, confirm the rise.
 
 mod crashes;
+mod nodes;
+mod outages;
 mod recovery;
 #[cfg(test)]
 mod tests;
@@ -22,6 +24,8 @@ use jiff::Timestamp;
 use serde::Deserialize as _;
 
 pub use self::crashes::CrashCounter;
+pub use self::nodes::ReleaseNodes;
+pub use self::outages::Outages;
 pub use self::recovery::{are_failing, have_recovered};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults};
 use crate::framework::time::add_seconds;
@@ -40,9 +44,13 @@ pub const RULE: Rule = Rule {
 /// Seconds between two reads of the counts.
 const POLL_SECONDS: i64 = 3;
 /// Seconds after [`Release::observed_from`] that are not counted: that time is rounded, and
-/// gateways learn of ready pods a moment later.
+/// gateways learn of ready pods a moment later. A gateway that takes longer has an outage, and
+/// [`ReleaseNodes::check_routes`] discards the errors of that time.
 const SETTLE_SECONDS: i64 = 2;
 /// Maximum number of seconds by which an observation is extended for missing counts or probes.
+///
+/// A time is right here: the nodes of the release are awaited without a limit, and any other
+/// gateway must not hold up all releases. The limit never causes a rollback, only a warning.
 const GRACE_SECONDS: i64 = 15;
 /// Number of probes of a route in one observation after which no more are started.
 const MAX_PROBES: u64 = 3 * PROBES_PER_ROUND;

@@ -58,6 +58,12 @@ pub(super) fn record(
     failure: Failure,
     now: Timestamp,
 ) {
+    for workload in &mut status.workloads {
+        if failure.workload == Some(format!("{}/{}", workload.kind, workload.name)) {
+            workload.state = WorkloadState::Failed;
+        }
+    }
+
     if status.phase == Some(Phase::RollingBack) {
         set_phase(status, Phase::Failed);
     }

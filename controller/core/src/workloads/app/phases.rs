@@ -15,11 +15,12 @@ use super::history::{self, set_phase};
 use super::rollout::{Progress, Rollout};
 use super::view::{Stage, View};
 use super::{AppController, early_exits, failed_pod, jobs, kept, objects};
+use crate::framework::controller::Context;
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::time::add_seconds;
 use crate::workloads::release_health::{
-    CRASHED, GATEWAY_ERRORS, Release, RouteVerdict, are_failing, check_routes, have_recovered,
-    route_name,
+    CRASHED, GATEWAY_ERRORS, Outages, Release, ReleaseNodes, RouteVerdict, are_failing,
+    have_recovered, route_name,
 };
 
 /// Reason of a failure: a Job has failed.
@@ -35,10 +36,42 @@ pub(super) struct Phases<'a> {
     pub controller: &'a AppController,
     pub view: &'a View<'a>,
     pub rollout: &'a Rollout<'a>,
+    pub nodes: &'a ReleaseNodes<'a>,
     /// Objects that are still to be pruned.
     pub removed: &'a [(ObjectId, Option<PlannedWrite>)],
     /// Why one of these objects cannot be pruned.
     pub obstacle: Option<&'a str>,
+}
+
+/// Returns the nodes of the rollout. Tells in the message of each workload for which node it waits.
+pub(super) fn observe_nodes<'a>(
+    outages: &'a Outages,
+    view: &View,
+    rollout: &mut Rollout,
+    cx: &Context,
+    plan: &mut Plan,
+) -> ReleaseNodes<'a> {
+    let mut nodes = ReleaseNodes::new(outages, cx);
+    let phase = view.app.status.as_ref().and_then(|status| status.phase);
+    let has_failed = phase == Some(Phase::Failed) && view.beginning().is_none();
+    if view.stage == Stage::Settled || has_failed {
+        return nodes;
+    }
+
+    for progress in &mut rollout.workloads {
+        if progress.status.was_unhealthy && !progress.is_awaited {
+            continue;
+        }
+        let pods = if progress.workload.kind == WorkloadKind::Job {
+            progress.readiness.pods.clone()
+        } else {
+            view.pods(&progress.workload.id)
+        };
+        if let Some(waiting) = nodes.add_workload(view.cache, &pods, plan) {
+            progress.status.message = format!("{waiting}; {}", progress.status.message);
+        }
+    }
+    nodes
 }
 
 impl Phases<'_> {
@@ -125,10 +158,11 @@ impl Phases<'_> {
         })
     }
 
-    /// Returns whether the progress deadline has passed since a time.
+    /// Returns whether the progress deadline has passed since a time, in observed time.
     fn is_overdue(&self, since: Option<&Time>, plan: &mut Plan) -> bool {
         let seconds = self.view.spec.rollout.progress_deadline_seconds;
-        plan.is_due(add_seconds(self.time(since), seconds.into()), self.view.now)
+        self.nodes
+            .has_observed(self.time(since), seconds.into(), plan)
     }
 
     /// Returns the first failure of a workload. A broken service with a new image on its volume
@@ -262,6 +296,7 @@ impl Phases<'_> {
             None => Timestamp::MAX,
         };
 
+        let since = self.nodes.crashes_count_from(since);
         let pods = progress.readiness.pods.iter().copied();
         self.controller.crashes.check(pods, since, self.view.now)
     }
@@ -271,9 +306,17 @@ impl Phases<'_> {
         if self.rollout.has_objects() || !self.is_overdue(since, plan) {
             return None;
         }
+
+        let mut message = self.rollout.write_problem(self.view)?;
+        if self.rollout.pulls.waiting.is_some() {
+            let seconds = self.view.spec.rollout.progress_deadline_seconds;
+            message = format!(
+                "an image is missing after {seconds} seconds, so no service was stopped: {message}"
+            );
+        }
         Some(Failure {
             reason: APPLY_FAILED,
-            message: self.rollout.write_problem(self.view)?,
+            message,
             ..Failure::default()
         })
     }
@@ -323,7 +366,7 @@ impl Phases<'_> {
         };
 
         let workloads = &self.rollout.workloads;
-        match check_routes(&release, view.now, view.reads) {
+        match self.nodes.check_routes(&release, view.reads) {
             RouteVerdict::Read(read) => plan.live_reads.push(read),
             RouteVerdict::Observing(next) => plan.requeue_at(next),
             RouteVerdict::Failed { .. } if early_exits::may_lack_service(view, workloads) => {

@@ -1,7 +1,8 @@
 //! Applies the target revision of an App.
 //!
 //! The objects that are no workloads come first. Each workload follows when its dependencies hold.
-//! Nothing is written while a task of another revision runs.
+//! Nothing is written while a task of another revision runs, and only Secrets are written while
+//! nodes pull the new images.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,7 @@ use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 
 use super::objects::{self, RETRY_SECONDS};
+use super::pulls::{self, Pulls};
 use super::readiness::{Need, Readiness};
 use super::view::{Stage, View};
 use super::writers::{self, Takeover};
@@ -32,6 +34,8 @@ pub(super) struct Rollout<'a> {
     pub replaced: BTreeSet<ObjectId>,
     /// Jobs of other revisions that must end first.
     pub protected: Vec<&'a Job>,
+    /// Pulls that must end first.
+    pub pulls: Pulls,
     takeovers: Vec<Takeover>,
     /// Why an object that is no workload cannot be written. No workload is written meanwhile.
     blocker: Option<String>,
@@ -65,6 +69,8 @@ impl<'a> Rollout<'a> {
             takeovers: writers::takeovers(view, workloads, &status.jobs),
             ..Self::default()
         };
+        rollout.pulls = pulls::plan(view, workloads, &rollout.takeovers, status);
+        let is_pulling = rollout.pulls.waiting.is_some();
 
         let entries = view
             .spec
@@ -72,6 +78,7 @@ impl<'a> Rollout<'a> {
             .iter()
             .filter(|entry| ObjectId::of(entry).workload_kind().is_none());
         let entries = entries.filter(|entry| !objects::is_revoked(view, status, entry));
+        let entries = entries.filter(|entry| !is_pulling || ObjectId::of(entry).is("", "Secret"));
         let mut changes: Vec<_> = view
             .spec
             .secrets
@@ -91,6 +98,10 @@ impl<'a> Rollout<'a> {
 
         if !rollout.object_writes.is_empty() && rollout.wait_for_task(view, plan).is_some() {
             rollout.object_writes.clear();
+        }
+
+        if rollout.blocker.is_none() {
+            rollout.blocker.clone_from(&rollout.pulls.waiting);
         }
 
         for workload in workloads {
@@ -125,8 +136,8 @@ impl<'a> Rollout<'a> {
         };
 
         // The deadline of a workload begins only after these waits.
-        let mut waiting = None;
-        if needs_write {
+        let mut waiting = self.pulls.waiting.clone();
+        if waiting.is_none() && needs_write {
             waiting = self.wait_for_task(view, plan);
         }
         if waiting.is_none() && status.started_at.is_none() {

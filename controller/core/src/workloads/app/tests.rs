@@ -3,11 +3,12 @@
 mod data;
 mod exits;
 mod jobs;
+mod nodes;
 mod objects;
 mod orphans;
 mod stops;
 
-use api_typed::app::{DEPENDS_ON, MAX_REVISIONS};
+use api_typed::app::{DEPENDS_ON, MAX_REVISIONS, WorkloadState};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Value, json};
@@ -23,12 +24,16 @@ struct Shop(FakeCluster);
 
 impl Shop {
     fn new() -> Self {
+        Self::with_settings(&ControllerSettings::default())
+    }
+
+    fn with_settings(settings: &ControllerSettings) -> Self {
         let controllers = [
             AppController::NAME,
             DeploymentController::NAME,
             ReplicaSetController::NAME,
         ];
-        let mut shop = Self(FakeCluster::new(1, &controllers));
+        let mut shop = Self(FakeCluster::with(settings, 1, &controllers));
         shop.serve();
         shop
     }

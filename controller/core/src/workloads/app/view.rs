@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use api_typed::app::{
-    APPLIED_DIGEST, App, AppObjects, AppSpec, AppStatus, ObjectId, Phase, Workload,
+    APPLIED_DIGEST, App, AppObjects, AppSpec, AppStatus, ObjectId, Phase, Workload, WorkloadKind,
 };
 use api_typed::object::Object as _;
 use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::ReplicaSet;
+use k8s_openapi::api::core::v1::Pod;
 
 use super::history;
 use super::kept::Migration;
@@ -52,6 +54,8 @@ pub(super) struct View<'a> {
     pub target: i64,
     /// Whether an automatic rollback or `rollout undo` has chosen the target.
     pub is_rollback: bool,
+    /// Value of `ControllerSettings::awaits_nodes`.
+    pub awaits_nodes: bool,
 }
 
 // === impl Stage ===
@@ -72,7 +76,27 @@ impl Stage {
 
 // === impl View ===
 
-impl View<'_> {
+impl<'a> View<'a> {
+    /// Returns the pods of a workload, with any template.
+    pub fn pods(&self, id: &ObjectId) -> Vec<&'a Pod> {
+        let Some(Live::Found(meta)) = self.live.get(id) else {
+            return Vec::new();
+        };
+
+        let mut owners = vec![meta.uid()];
+        if id.workload_kind() == Some(WorkloadKind::Deployment) {
+            owners.extend(
+                self.cache
+                    .owned_by::<ReplicaSet>(meta.uid())
+                    .map(|set| set.uid()),
+            );
+        }
+        let pods = owners
+            .into_iter()
+            .flat_map(|uid| self.cache.owned_by::<Pod>(uid));
+        pods.map(AsRef::as_ref).collect()
+    }
+
     pub fn live(&self, id: &ObjectId) -> Live {
         self.live
             .get(id)

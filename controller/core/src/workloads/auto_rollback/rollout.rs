@@ -4,6 +4,8 @@
 //! *observed* for [`OBSERVATION_SECONDS`]. Crashes, errors at the gateway or a missed deadline fail
 //! the rollout. Otherwise it succeeds, and its ReplicaSet is *good*: a target for later rollbacks.
 
+use std::sync::Arc;
+
 use api_typed::auto_rollback::{
     Failure, OBSERVING, PROGRESSING, RECORD, Record, SUCCEEDED_WITH_WARNING, State,
 };
@@ -23,7 +25,7 @@ use crate::framework::plan::Plan;
 use crate::framework::time::add_seconds;
 use crate::workloads::deployment::annotations::REVISION_HISTORY;
 use crate::workloads::release_health::{
-    CRASHED, GATEWAY_ERRORS, Release, RouteVerdict, check_routes, have_recovered,
+    CRASHED, GATEWAY_ERRORS, Release, ReleaseNodes, RouteVerdict, have_recovered,
 };
 
 /// Seconds for which a finished rollout is observed.
@@ -151,25 +153,38 @@ impl Rollout<'_> {
     }
 
     /// Moves an unfinished rollout to its next state. Adds the live reads that it needs, or the
-    /// time of the next check.
-    pub(super) fn advance(&self, record: &mut Record, cx: &Context, plan: &mut Plan) {
+    /// time of the next check. Returns a message if the rollout waits for a node.
+    pub(super) fn advance(
+        &self,
+        record: &mut Record,
+        cx: &Context,
+        plan: &mut Plan,
+    ) -> Option<String> {
         if self.has_recovered(record, cx.now, plan) {
             record.began = to_api_time(cx.now);
             record.state = State::Progressing;
         }
         if !matches!(record.state, State::Progressing | State::Observing(_)) {
-            return;
+            return None;
         }
         if self.suspension_reason().is_some() {
             record.state = State::Progressing;
-            return;
+            return None;
         }
 
         if record.state == State::Progressing && self.is_complete() {
             record.state = State::Observing(to_api_time(cx.now));
         }
-        match self.check(record, cx, plan) {
-            Ok(None) => {}
+
+        let mut pods = self.pods();
+        for set in self.earlier {
+            pods.extend(self.cache.owned_by::<Pod>(set.uid()).map(Arc::as_ref));
+        }
+        let mut nodes = ReleaseNodes::new(&self.controller.outages, cx);
+        let waiting = nodes.add_workload(self.cache, &pods, plan);
+
+        match self.check(record, &nodes, cx, plan) {
+            Ok(None) => return waiting,
             Ok(Some(state)) => {
                 record.state = state;
                 record.is_good = true;
@@ -177,6 +192,7 @@ impl Rollout<'_> {
             }
             Err((reason, message)) => self.record_failure(record, reason, message, cx.now),
         }
+        None
     }
 
     /// Marks the rollout as failed, and chooses the ReplicaSet to roll back to.
@@ -222,14 +238,15 @@ impl Rollout<'_> {
     fn check(
         &self,
         record: &Record,
+        nodes: &ReleaseNodes,
         cx: &Context,
         plan: &mut Plan,
     ) -> Result<Option<State>, (&'static str, String)> {
-        if let Some(message) = self
-            .controller
-            .crashes
-            .check(self.pods(), record.began.0, cx.now)
-        {
+        if let Some(message) = self.controller.crashes.check(
+            self.pods(),
+            nodes.crashes_count_from(record.began.0),
+            cx.now,
+        ) {
             return Err((CRASHED, message));
         }
 
@@ -253,16 +270,18 @@ impl Rollout<'_> {
             )
         };
 
+        // The Deployment controller counts all time since the last progress, and its condition may
+        // still describe the previous rollout.
+        let timed_out_at = self.progress_since(TIMED_OUT);
+        let stuck_since = timed_out_at.map(|time| began.max(add_seconds(adjust(time), -deadline)));
+
         // Choose the period in which errors at the gateway count against the release.
         let (observed_from, observed_until) = match &record.state {
             State::Observing(ready) => (
                 adjust(ready.0),
                 add_seconds(adjust(ready.0), OBSERVATION_SECONDS),
             ),
-            // The condition may still describe the previous rollout, so check the deadline too.
-            _ if self.progress_since(TIMED_OUT).is_some()
-                && plan.is_due(add_seconds(began, deadline), cx.now) =>
-            {
+            _ if stuck_since.is_some_and(|since| nodes.has_observed(since, deadline, plan)) => {
                 return Err(timed_out());
             }
             // Pods of both revisions serve, so no downtime excuses errors: count them all.
@@ -286,7 +305,7 @@ impl Rollout<'_> {
             observed_until,
             last_rollback,
         };
-        match check_routes(&release, cx.now, cx.live_reads) {
+        match nodes.check_routes(&release, cx.live_reads) {
             RouteVerdict::Read(read) => plan.live_reads.push(read),
             RouteVerdict::Observing(next) => {
                 plan.requeue_at(next.min(add_seconds(cx.now, OBSERVATION_SECONDS)))
@@ -296,9 +315,7 @@ impl Rollout<'_> {
                 return Ok(Some(State::Succeeded(warning)));
             }
             // The Deployment controller has no deadline for pods that were available once.
-            RouteVerdict::Passed(_)
-                if plan.is_due(add_seconds(observed_until, deadline), cx.now) =>
-            {
+            RouteVerdict::Passed(_) if nodes.has_observed(observed_until, deadline, plan) => {
                 return Err(timed_out());
             }
             RouteVerdict::Passed(_) => {}

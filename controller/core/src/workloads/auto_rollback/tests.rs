@@ -9,17 +9,26 @@ use super::AutoRollbackController;
 use crate::fake_cluster::{FakeCluster, text};
 use crate::framework::cache::Key;
 use crate::framework::controller::Controller;
+use crate::framework::settings::ControllerSettings;
 use crate::workloads::deployment::DeploymentController;
 use crate::workloads::replica_set::ReplicaSetController;
 
 /// Returns a cluster in which the first rollout of `image` has come to an end.
 fn cluster_with(image: &str, is_enabled: bool) -> FakeCluster {
+    cluster_with_settings(&ControllerSettings::default(), image, is_enabled)
+}
+
+fn cluster_with_settings(
+    settings: &ControllerSettings,
+    image: &str,
+    is_enabled: bool,
+) -> FakeCluster {
     let names = [
         DeploymentController::NAME,
         ReplicaSetController::NAME,
         AutoRollbackController::NAME,
     ];
-    let mut cluster = FakeCluster::new(1, &names);
+    let mut cluster = FakeCluster::with(settings, 1, &names);
     let labels = json!({"app": "web"});
     let strategy =
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
@@ -317,4 +326,34 @@ fn errors_of_its_routes_fail_a_rollout_and_missing_counts_are_reported() {
         &cluster,
         "v2 False GatewayErrors: revision 3 has failed and was rolled back to revision 2: 60 of 60",
     );
+}
+
+#[test]
+fn deadline_stands_still_while_the_node_is_silent() {
+    let settings = ControllerSettings {
+        awaits_nodes: true,
+        ..ControllerSettings::default()
+    };
+    let mut cluster = cluster_with_settings(&settings, "v1", true);
+    let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    cluster.put(
+        "nodes",
+        json!({"metadata": {"name": "node"}, "status": status}),
+    );
+    let pass = |cluster: &mut FakeCluster, seconds: usize, silent: Option<&str>| {
+        for _ in 0..seconds {
+            cluster.report_heartbeats(silent);
+            run(cluster, 1);
+        }
+    };
+    pass(&mut cluster, 70, None);
+    assert_state(&cluster, "v1 True Succeeded");
+
+    release(&mut cluster, "stuck");
+    pass(&mut cluster, 100, Some("node"));
+    assert!(state(&cluster).contains("waiting for node node"));
+    pass(&mut cluster, 25, None);
+    assert_state(&cluster, "stuck Unknown Progressing");
+    pass(&mut cluster, 20, None);
+    assert_state(&cluster, "v1 False ProgressDeadlineExceeded");
 }

@@ -7,7 +7,7 @@ const SLOW: &str = "unready";
 const WAY_BACK: &str = "orlop rollout undo app/shop -n default --with-data";
 
 /// Returns a Deployment with a probe that writes to the claim `data`.
-fn writer(name: &str, image: &str) -> Value {
+pub(super) fn writer(name: &str, image: &str) -> Value {
     let mut writer = deployment(name, image, "");
     writer["spec"]["strategy"]["type"] = json!("Recreate");
     let pod = &mut writer["spec"]["template"]["spec"];
@@ -29,7 +29,7 @@ fn with_policy(mut workload: Value, policy: &str) -> Value {
 }
 
 /// Returns the workloads, with the Ingress `web` for the workload `backend`.
-fn with_route(backend: &str, workloads: &[Value]) -> Vec<Value> {
+pub(super) fn with_route(backend: &str, workloads: &[Value]) -> Vec<Value> {
     let service = object(
         "v1",
         "Service",
