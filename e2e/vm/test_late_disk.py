@@ -1,7 +1,5 @@
 """The data directory is on a second disk with `nofail`, as cloud providers advise."""
 
-import pytest
-
 from lab.guest import SPARE_DISK, Guest, add_as_server
 from vm import project
 
@@ -14,10 +12,6 @@ mount /var/lib/orlop
 SLOW_CHECK = "[Service]\nExecStartPre=sleep 120\n"
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="the unit waits for no mount, and the server takes an empty directory for a first start",
-)
 def test_late_disk(guest: Guest) -> None:
     """If the disk's check takes two minutes, the server waits, and the site returns by itself."""
     guest.shell(MOUNT_DISK)
@@ -32,3 +26,7 @@ def test_late_disk(guest: Guest) -> None:
     covered = guest.shell("mount --bind / /mnt; find /mnt/var/lib/orlop -maxdepth 2").stdout.split()
     assert "/mnt/var/lib/orlop/pki/ca.crt" not in covered
     assert project.fetch(guest, seconds=300, check=False).ok
+
+    shutdown = guest.shell("journalctl --boot=-1 --unit=var-lib-orlop.mount").stdout
+    assert "Unmounted" in shutdown
+    assert "Failed unmounting" not in shutdown

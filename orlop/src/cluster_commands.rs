@@ -157,7 +157,9 @@ impl ClusterCommand {
         {
             return Ok(code);
         }
-        match self {
+        let data_dir = host.map(|(data_dir, _)| data_dir.to_owned());
+
+        let outcome = match self {
             Self::Up(daemon) => daemon.run(up::run, ProcessRole::ControlPlane, "warn"),
             Self::Server(command) => command.daemon.run(
                 server_process::run,
@@ -182,7 +184,14 @@ impl ClusterCommand {
                     format,
                 )
             }
+        };
+
+        if let Some(data_dir) = data_dir
+            && let Err(error) = agent_process::stop::release_disk_at_shutdown(&data_dir)
+        {
+            eprintln!("warning: cannot free the data disk, leaving that to systemd: {error:#}");
         }
+        outcome
     }
 }
 

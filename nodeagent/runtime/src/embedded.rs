@@ -50,7 +50,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{RwLock, broadcast, watch};
 
 use crate::cgroup::{CgroupManager, NodeResources};
-pub use cleanup::{PurgeError, has_state, purge};
+pub use cleanup::{PurgeError, has_state, kill_processes, purge};
 use image_store::{ImageError, ImageStore};
 use metadata::{ContainerPhase, ContainerRecord, RuntimePaths, SandboxRecord};
 pub use network_hook::{NetworkHook, NetworkHookError};

@@ -11,7 +11,7 @@ pub mod shim;
 
 pub use embedded::{
     EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, NetworkHookError, OpenError, PurgeError,
-    has_state, purge,
+    has_state, kill_processes, purge,
 };
 
 /// Environment variable and value that make jemalloc use little memory: one arena, small thread

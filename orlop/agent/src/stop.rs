@@ -1,10 +1,12 @@
 //! How an agent process is told to stop, and what then happens to its containers.
 
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use config::component::TerminationSignals;
+use config::data_dir::{AGENT_LOCK, DataDir};
 use futures::future::BoxFuture;
 use nodeagent_core::lifecycle::NodeStopReason;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -117,6 +119,31 @@ impl StopRequests {
             }
         }
     }
+}
+
+/// If the host shuts down, ends the processes that outlive an agent, such as the gateway. Their
+/// sockets in the data directory would keep its disk from being unmounted.
+///
+/// Must be the last step of the service, because a server needs the tunnel until it has stopped.
+///
+/// # Errors
+/// If the data directory cannot be read, or a process does not end.
+pub fn release_disk_at_shutdown(data_dir: &Path) -> anyhow::Result<()> {
+    let nodes = DataDir::new(data_dir).nodes();
+    let executor = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    if !nodes.exists() || !executor.block_on(is_host_shutting_down()) {
+        return Ok(());
+    }
+
+    for entry in std::fs::read_dir(nodes)? {
+        let dir = entry?.path();
+        if let Some(_lock) = config::lock_file::take(&dir.join(AGENT_LOCK))? {
+            runtime::kill_processes(&dir)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether this process is told to stop because the host shuts down. systemd then stops the agent's unit like any other,

@@ -86,6 +86,17 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     std::fs::remove_file(state_dir.join(STATE_FILE)).map_err(failed)
 }
 
+/// Kills all processes that outlive the agent of a node, and keeps their records.
+///
+/// # Errors
+/// If the cgroup of the node cannot be removed.
+pub fn kill_processes(state_dir: &Path) -> io::Result<()> {
+    let Some(state_file) = read::<RuntimeStateFile>(&state_dir.join(STATE_FILE)) else {
+        return Ok(());
+    };
+    remove_cgroups(&CgroupManager::detect()?, &state_file.cgroup_root)
+}
+
 /// Unmounts the volumes of a node that shares its host, and detaches the loop devices of local
 /// volumes.
 fn release_volumes(state_dir: &Path) -> io::Result<()> {
