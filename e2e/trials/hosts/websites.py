@@ -61,10 +61,14 @@ class Website:
         self.node_port: int = service["spec"]["ports"][0]["nodePort"]
 
         self.wait_for_rollout()
-        targets = list(itertools.product(self._hosts, [GATEWAY_PORT, self.node_port])) * len(nodes)
+        self.wait_until_served(rounds=len(nodes))
+
+    def wait_until_served(self, rounds: int = 1) -> None:
+        """Waits until each port of each host has answered `rounds` requests in a row."""
+        targets = list(itertools.product(self._hosts, [GATEWAY_PORT, self.node_port])) * rounds
         wait_until(
             lambda: all(self._get(*target).status == 200 for target in targets),
-            f"all hosts serve {name}",
+            f"all hosts serve {self.name}",
         )
 
     def start_rollout(self) -> None:
