@@ -39,8 +39,8 @@ pub struct KubeletConfig {
     pub has_external_kubelet: bool,
     /// Directory of the node's state.
     pub data_dir: PathBuf,
-    /// Existing file in `data_dir` that is opened for writing, but never changed, to detect a
-    /// failed or hung disk. `None`: no check.
+    /// Existing file in `data_dir` whose content does not matter, to detect a failed or hung disk.
+    /// `None`: no check.
     pub disk_check_file: Option<PathBuf>,
     /// IP addresses of the node. The first one is the primary address.
     pub addresses: Vec<IpAddr>,

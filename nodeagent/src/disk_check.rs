@@ -2,10 +2,12 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::libc::{EIO, EROFS, EUCLEAN};
 
 use crate::context::KubeletContext;
@@ -48,14 +50,24 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     }
 }
 
-/// Takes the path of a write, but changes nothing, so that an idle node does not wear its disk.
+/// Writes, syncs and reads a file. Only the first check changes the file, so that an idle node does
+/// not wear its disk.
 fn check(path: &Path) -> io::Result<()> {
     // ext4 refuses this once the file system is shut down or read-only.
-    let mut file = OpenOptions::new().write(true).open(path)?;
+    let mut file = OpenOptions::new().read(true).write(true).open(path)?;
+
     // Even an empty write waits while the file system is frozen. `write_all` would skip it.
-    let _written = file.write(&[])?;
-    // This waits until the device has flushed its cache.
-    file.sync_data()
+    let content: &[u8] = if file.metadata()?.len() == 0 {
+        b"\n"
+    } else {
+        b""
+    };
+    let _written = file.write(content)?;
+    file.sync_data()?;
+
+    // The sync does not reach a device without a write cache, such as most network storage.
+    posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+    file.read_exact_at(&mut [0], 0)
 }
 
 /// Returns the message for the Ready condition, if `error` means that the file system of `dir` has
