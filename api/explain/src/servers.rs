@@ -11,6 +11,8 @@ use crate::{Finding, Fix, ObjectId};
 pub const KIND: &str = "Server";
 /// Reason of the finding about a server that does not answer.
 pub const UNREACHABLE: &str = "Unreachable";
+/// Reason of the finding about a server that has not applied the log.
+pub const LAGGING: &str = "Lagging";
 /// Reason of the finding that most voters do not answer.
 pub const NO_QUORUM: &str = "NoQuorum";
 /// Available space below which the disk of a store counts as full: four segments of its log.
@@ -129,7 +131,7 @@ impl Members {
                 "lags behind by {} log entries",
                 self.expected_index - applied
             );
-            Finding::broken("Lagging", id, message)
+            Finding::broken(LAGGING, id, message)
                 .advice(format!("check the disk and the log of {name}"))
         } else {
             Finding::healthy("InSync", id, "answers, and has applied the log")

@@ -22,6 +22,7 @@ mod variables;
 
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::network_attachment::{NETWORK_STATUS, NETWORKS, status_error};
+use api_typed::node::DISK_HANGS;
 use api_typed::object::Object as _;
 use api_typed::pod::{holds_state, is_ready, is_terminal, node_name, phase};
 use api_typed::pod_failure::{is_lost, is_stopped_by_node, is_stuck_terminating};
@@ -141,7 +142,7 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
 fn terminating(subject: &Subject<'_>) -> Finding {
     let node = node_name(subject.pod).filter(|name| subject.may_get("nodes", "", name));
     let causes = node
-        .map(|name| subject.cx.node_problems(name, &["Unreachable"]))
+        .map(|name| subject.cx.node_problems(name, &["Unreachable", DISK_HANGS]))
         .unwrap_or_default();
     let message = "stays Terminating until its node confirms that it has stopped";
     if !causes.is_empty() {

@@ -1,6 +1,7 @@
 //! Servers: whether they answer, keep up and have disk space, and whether the cluster has a node.
 
-use explain_types::servers::{KIND, UNREACHABLE};
+use api_typed::node::DISK_HANGS;
+use explain_types::servers::{KIND, LAGGING, UNREACHABLE};
 use explain_types::{Finding, ObjectId};
 
 use crate::context::Context;
@@ -37,13 +38,19 @@ pub fn check(cx: &Context<'_>) -> Vec<Finding> {
     findings
 }
 
-/// A host that is down is one root cause, although both its server and its node are unreachable.
+/// A host that is down, or whose disk hangs, is one root cause, although both its server and its
+/// node fail.
 fn with_cause(cx: &Context<'_>, finding: Finding) -> Finding {
-    if finding.object.kind != KIND || finding.reason != UNREACHABLE {
+    if finding.object.kind != KIND {
         return finding;
     }
 
-    let causes = cx.node_problems(&finding.object.name, &[UNREACHABLE]);
+    let reasons: &[&str] = match finding.reason.as_str() {
+        UNREACHABLE => &[UNREACHABLE, DISK_HANGS],
+        LAGGING => &[DISK_HANGS],
+        _ => return finding,
+    };
+    let causes = cx.node_problems(&finding.object.name, reasons);
     finding.because(causes)
 }
 
