@@ -97,12 +97,23 @@ fn removal_revision(node: &KubeletContext, pod: &Pod) -> Result<u64, Unconfirmed
 
     let mut revision = 0;
     for slice in slices.store().in_namespace(pod.namespace()) {
-        if offers(slice, pod) {
+        if offers(slice, pod) && is_maintained(node, slice) {
             return Err(Unconfirmed::StillListed(slice.name().to_owned()));
         }
         revision = revision.max(slice.revision().unwrap_or(0));
     }
     Ok(revision)
+}
+
+/// Whether a slice still follows its pods. It does not once its Service is being deleted.
+fn is_maintained(node: &KubeletContext, slice: &EndpointSlice) -> bool {
+    let Some(name) = slice.label("kubernetes.io/service-name") else {
+        return false;
+    };
+    let services = node.informers.get::<Service>(ListScope::all()).store();
+    services
+        .get_by_name(slice.namespace(), name)
+        .is_some_and(|service| !service.is_terminating())
 }
 
 /// Whether a slice lists the pod as ready, and does not know yet that it terminates. With
