@@ -3,6 +3,7 @@
 import pytest
 
 from lab import faults
+from lab.hosts import Labs
 from trials.hosts.servers import SERVER_NEEDS, Servers
 
 pytestmark = pytest.mark.needs(*SERVER_NEEDS)
@@ -21,3 +22,18 @@ def test_slow_uplinks(servers: Servers) -> None:
     elections = f"leaders by term: {servers.leaders()}"
     assert statuses == [200, 200, 200], elections
     assert writes.failures == {}, elections
+
+
+@pytest.mark.timed
+def test_snapshot_on_slow_uplinks(labs: Labs) -> None:
+    """At 5 Mbit/s, a new server receives a snapshot of 9 MB in the first attempt."""
+    servers = Servers(labs)
+    first, second, joining = servers.hosts
+    first.orlop("member", "remove", joining.name)
+    for _ in range(10):
+        assert servers.write(first, size=900_000).status == 200
+
+    with faults.distance(servers.hosts, round_trip_ms=30, megabits=5):
+        servers.join_again(joining, first)
+
+    assert "sending the snapshot failed" not in first.log("server") + second.log("server")
