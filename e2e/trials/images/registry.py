@@ -1,5 +1,6 @@
 """The registry protocol, to push images and to play a registry, and the space that images take."""
 
+from collections.abc import Callable
 from pathlib import Path
 
 from lab import images
@@ -14,8 +15,13 @@ MIB = 1 << 20
 BINARY = "application/octet-stream"
 
 
-def public_registry(image: images.Image) -> HttpServer:
-    """Returns a registry without passwords, which serves the same image under every name."""
+def public_registry(
+    image: images.Image, has_layers: Callable[[], bool] = lambda: True
+) -> HttpServer:
+    """Returns a registry without passwords, which serves the same image under every name.
+
+    `has_layers` can delay or refuse the download of a layer.
+    """
     document = image.manifest()
     headers = {
         "Content-Type": images.MANIFEST_TYPE,
@@ -27,7 +33,7 @@ def public_registry(image: images.Image) -> HttpServer:
         *_, collection, name = request.path.partition("?")[0].split("/")
         if collection == "manifests":
             return Reply(200, document, headers)
-        if name in blobs:
+        if name in blobs and (blobs[name] not in image.layers or has_layers()):
             return Reply(200, blobs[name], {"Content-Type": BINARY})
         return Reply(200 if request.path == "/v2/" else 404, b"{}")
 
