@@ -39,11 +39,14 @@ const _: () =
 /// Time after which an unused connection is closed, so that a burst of requests does not occupy the server's memory for
 /// long. It is longer than the interval of an agent's periodic requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout of a PING to the only server. A new connection would only add to the load of that server.
+const ONLY_SERVER_PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Name of HTTP/2 in the TLS handshake.
 const HTTP2_PROTOCOL: &[u8] = b"h2";
 
 /// Returns a client for the server in the configuration. Must be called within a runtime.
-/// `tcp_timeout` limits the part of connecting that the kernel of the server answers.
+/// `tcp_timeout` limits the part of connecting that the kernel of the server answers. It is set
+/// if there are other servers.
 pub(crate) fn new_client(
     config: &kube::Config,
     routes: Option<&Routes>,
@@ -64,9 +67,14 @@ pub(crate) fn new_client(
     let mut stream_config = config.clone();
     (stream_config.read_timeout, stream_config.write_timeout) = (None, None);
     let streams = connections(&stream_config, stream_tcp, IDLE_TIMEOUT, routes.cloned())?;
+    let ping_timeout = match tcp_timeout {
+        Some(_) => PING_TIMEOUT,
+        None => ONLY_SERVER_PING_TIMEOUT,
+    };
     let watch_config = Arc::new(config.clone());
-    let watches =
-        WatchConnections::new(move || connect_http2(watch_config.clone(), request_tcp.clone()));
+    let watches = WatchConnections::new(move || {
+        connect_http2(watch_config.clone(), request_tcp.clone(), ping_timeout)
+    });
     let pools = Arc::new((requests, streams, watches));
     let send = tower::service_fn(move |mut request: Request<Body>| {
         let pools = pools.clone();
@@ -134,6 +142,7 @@ fn connections(
 async fn connect_http2(
     config: Arc<kube::Config>,
     mut tcp: HttpConnector,
+    ping_timeout: Duration,
 ) -> Result<Option<Sender>, BoxError> {
     if config.cluster_url.scheme() != Some(&Scheme::HTTPS) {
         return Ok(None);
@@ -161,7 +170,7 @@ async fn connect_http2(
         return Ok(None);
     }
     Ok(Some(
-        watch_connection::handshake(stream, PING_INTERVAL, PING_TIMEOUT).await?,
+        watch_connection::handshake(stream, PING_INTERVAL, ping_timeout).await?,
     ))
 }
 
