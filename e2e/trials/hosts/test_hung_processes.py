@@ -88,11 +88,10 @@ def test_hung_processes_are_restarted(labs: Labs) -> None:
     # The first WireGuard process moves the packets, and the second is its helper.
     for role, index in (("gateway", 0), ("wireguard", 0), ("wireguard", 1)):
         pid = faults.pids(node, role)[index]
-        with site.visitors([GATEWAY_PORT], rate=2), faults.stopped([pid]):
-            began = time.monotonic()
+        with site.visitors([GATEWAY_PORT, site.node_port], 1) as visitors, faults.stopped([pid]):
             assert_exits(pid)
             site.wait_until_served()
-            assert time.monotonic() - began < scaled(POWER_CUT_BOUND), role
+        assert visitors.outage < scaled(POWER_CUT_BOUND), f"{role}: {visitors.failures}"
 
     assert_blocked_worker_is_killed(*faults.pids(node, "gateway"))
     site.wait_until_served()
