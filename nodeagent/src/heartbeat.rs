@@ -31,6 +31,9 @@ use crate::watchdog::Watchdog;
 const MAX_UNREACHABLE_NODES: usize = 64;
 /// Time after the last acknowledgement at which a connection is given up as half-open.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same time in durations of the handshake, if that is longer. Otherwise an overloaded server
+/// would spend its time on handshakes.
+const RECONNECT_HANDSHAKES: u32 = 4;
 /// Interval of attempts with a server that refuses heartbeats.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -117,9 +120,10 @@ impl HeartbeatSender {
         loop {
             self.watchdog.healthy().await;
 
+            let start = Instant::now();
             // The tunnel to the same server logs why it cannot be reached.
             if let Ok(channel) = connector.connect().await
-                && let Err(status) = self.send(channel, &address).await
+                && let Err(status) = self.send(channel, &address, start.elapsed()).await
                 && matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
             {
                 tokio::time::sleep(REFUSED_INTERVAL).await;
@@ -130,7 +134,13 @@ impl HeartbeatSender {
     }
 
     /// Sends heartbeats until the server stops acknowledging them, or the agent is stuck.
-    async fn send(&self, channel: Channel, address: &str) -> Result<(), Status> {
+    async fn send(
+        &self,
+        channel: Channel,
+        address: &str,
+        handshake: Duration,
+    ) -> Result<(), Status> {
+        let mut patience = RECONNECT_TIMEOUT.max(handshake * RECONNECT_HANDSHAKES);
         let timed_out = |_| Status::deadline_exceeded("no acknowledgement");
         // End the stream of heartbeats when this function returns. The connection owns the stream,
         // and would otherwise keep sending.
@@ -143,7 +153,7 @@ impl HeartbeatSender {
             .take_until(closed.cancelled_owned());
 
         let mut client = TunnelClient::new(channel);
-        let response = timeout(RECONNECT_TIMEOUT, client.heartbeats(heartbeats))
+        let response = timeout(patience, client.heartbeats(heartbeats))
             .await
             .map_err(timed_out)?;
         let mut acks = response?.into_inner();
@@ -158,7 +168,10 @@ impl HeartbeatSender {
             // A late acknowledgement stops counting at once, but the connection gets more time.
             if message.is_err() {
                 entry.clear();
-                message = timeout(RECONNECT_TIMEOUT - ACK_TIMEOUT, acks.message()).await;
+                message = timeout(patience - ACK_TIMEOUT, acks.message()).await;
+            } else {
+                // The timeout shrinks again while the server answers in time.
+                patience = RECONNECT_TIMEOUT.max(patience - HEARTBEAT_INTERVAL / 4);
             }
 
             let Some(ack) = message.map_err(timed_out)?? else {

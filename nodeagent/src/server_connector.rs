@@ -24,7 +24,8 @@ pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Timeout of the TCP handshake. A new attempt finds a returning server sooner than the kernel's
 /// retransmissions.
 const TCP_TIMEOUT: Duration = Duration::from_secs(2);
-const TLS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of the TLS handshake. The host has answered, so a new attempt would only add to its load.
+const TLS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time to wait for the certificate files. After that, their previous content is used.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
