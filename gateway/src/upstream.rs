@@ -136,7 +136,7 @@ pub(crate) struct Lease {
     worker: usize,
     /// Taken when the lease is dropped.
     sender: Option<Sender>,
-    /// `None` for a response that never ends by itself.
+    /// `None` for a response without a natural end.
     _claim: Option<Claim>,
 }
 
