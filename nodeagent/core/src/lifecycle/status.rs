@@ -270,6 +270,16 @@ impl PodStateMachine {
     /// Returns the condition `Ready`, which equals `ContainersReady` unless a readiness gate is
     /// unmet.
     fn ready_condition(&self, containers_ready: &PodCondition) -> PodCondition {
+        // The node lifecycle controller marks the pods of a node that shuts down as not ready. If
+        // the agent restored the condition, both would write it in a loop until the pod has ended.
+        if self.kill_deadline.is_some() && containers_ready.is_true() {
+            for reported in self.reported_status().conditions.iter().flatten() {
+                if reported.type_ == "Ready" && reported.status == "False" {
+                    return reported.clone();
+                }
+            }
+        }
+
         let unmet_gates = self.unmet_readiness_gates();
         if containers_ready.is_true() && !unmet_gates.is_empty() {
             let message = unmet_gates.join(", ");
