@@ -311,7 +311,7 @@ fn webhooks_mutate_and_reject_objects() {
 }
 
 #[test]
-fn failed_webhook_does_not_stop_its_own_recovery() {
+fn failed_webhook_lets_only_recovery_writes_pass() {
     check(include_str!("fixtures/self_healing.txt"));
 }
 

@@ -1,7 +1,7 @@
 """A webhook for all resources stops answering (kubernetes#90217, gatekeeper#870).
 
-With `failurePolicy: Ignore`, each write then takes 10 seconds. Only the controllers could replace
-the pod of the webhook.
+With `failurePolicy: Ignore`, each write of a user then takes 10 seconds. The controllers must still
+get their Lease, because only they could replace the pod of the webhook.
 """
 
 import socket

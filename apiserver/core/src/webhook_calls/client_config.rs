@@ -58,16 +58,6 @@ impl WebhookClientConfig {
         }
     }
 
-    /// Returns the namespace and the name of the Service; `None` for a URL.
-    pub fn service(&self) -> Option<(&str, &str)> {
-        match &self.address {
-            WebhookAddress::Url(_) => None,
-            WebhookAddress::Service {
-                namespace, name, ..
-            } => Some((namespace, name)),
-        }
-    }
-
     /// Returns where to send a call, with the ready endpoints of a service in this snapshot.
     ///
     /// # Errors

@@ -1,21 +1,30 @@
 //! The writes that a policy or webhook must not be able to stop by failing (ADR 094).
 //!
-//! A *component* is the scheduler, a built-in controller or a node. Their Leases pass no policy or
-//! webhook. Their *recovery writes* are needed to bring a webhook back: they report on nodes and
-//! pods, publish endpoints, and replace the pods of the webhook itself. A webhook can change or
-//! deny a recovery write, but a failed call is ignored.
+//! The *control plane* is the scheduler and the built-in controllers. A *component* is a part of
+//! the control plane, or a node. The Leases of components pass no policy or webhook.
 //!
-//! No request of another user is affected. Whoever can make a controller create a pod behind the
-//! Service of a webhook can already answer in place of that webhook.
+//! *Recovery writes* record which nodes and pods work: their status, the taints of nodes, and the
+//! endpoints of Services. A webhook can change or deny a recovery write, but a failed call is
+//! ignored. Tenants and nodes can make calls fail, so no recovery write creates a pod, or changes
+//! the metadata of a pod or a node.
 
 use super::Matcher;
 use crate::admission::plugin::prelude::*;
-use crate::cluster_state::admission_webhooks::AdmissionWebhook;
 
 /// Users that take part in the leader elections of the control plane.
 const ELECTED_USERS: [&str; 2] = ["system:kube-controller-manager", "system:kube-scheduler"];
 /// Start of the user name of each built-in controller.
 const CONTROLLER_PREFIX: &str = "system:serviceaccount:kube-system:";
+/// Account of the controller that derives EndpointSlices from admitted Services and pods.
+const SLICE_CONTROLLER: &str = "endpointslice-controller";
+/// Fields of `metadata` that an update can change, also through the subresource `status`.
+const WRITABLE_METADATA: [&str; 5] = [
+    "annotations",
+    "finalizers",
+    "generateName",
+    "labels",
+    "ownerReferences",
+];
 
 // === impl Matcher ===
 
@@ -33,60 +42,33 @@ impl Matcher<'_> {
         }
     }
 
-    /// Whether the request is a recovery write for this webhook.
-    pub fn is_recovery_write(&self, hook: &AdmissionWebhook, object: &Value) -> bool {
+    /// Whether the request, which writes `object`, is a recovery write.
+    pub(super) fn is_recovery_write(&self, object: &Value) -> bool {
         let call = self.call;
-        if !self.is_from_component() {
-            return false;
-        }
-        if call.is(kinds::NODE) {
-            return self.attributes.operation == AdmissionOperation::Update;
-        }
-        if call.is(kinds::ENDPOINT_SLICE) || (call.is(kinds::POD) && call.subresource() == "status")
-        {
-            return true;
+        if call.is(kinds::ENDPOINT_SLICE) {
+            return call.user.name.strip_prefix(CONTROLLER_PREFIX) == Some(SLICE_CONTROLLER);
         }
 
-        let Some((namespace, service)) = hook.client.service() else {
-            return false;
+        let is_report = if call.subresource() == "status" {
+            (call.is(kinds::NODE) || call.is(kinds::POD))
+                && (call.user.node().is_some() || self.is_from_control_plane())
+        } else {
+            call.is(kinds::NODE) && self.is_from_control_plane()
         };
-        if namespace != call.namespace() {
-            return false;
-        }
-        match call.subresource() {
-            "token" => call.user.node().is_some(),
-            "binding" => call.is(kinds::POD),
-            "" if call.is(kinds::POD) => match self.attributes.operation {
-                // A node could otherwise put a mirror pod behind the Service.
-                AdmissionOperation::Create => {
-                    call.user.node().is_none() && self.is_selected(service, object)
-                }
-                _ => self.is_selected(service, self.attributes.old),
-            },
-            _ => false,
-        }
+        let old = self.attributes.old;
+        is_report
+            && self.attributes.operation == AdmissionOperation::Update
+            && WRITABLE_METADATA
+                .into_iter()
+                .all(|field| object["metadata"][field] == old["metadata"][field])
     }
 
-    fn is_from_component(&self) -> bool {
+    fn is_from_control_plane(&self) -> bool {
         let user = self.call.user;
         if let Some(account) = user.name.strip_prefix(CONTROLLER_PREFIX) {
             let roles = &self.call.state.config.component_roles;
             return roles.iter().any(|role| role.service_account == account);
         }
-        user.node().is_some() || ELECTED_USERS.contains(&user.name.as_str())
-    }
-
-    /// Whether a Service in the namespace of the request selects a pod.
-    fn is_selected(&self, service: &str, pod: &Value) -> bool {
-        let snapshot = self.call.state.snapshot;
-        let Some(service) = object::find(snapshot, "", "services", self.call.namespace(), service)
-        else {
-            return false;
-        };
-        let Some(selector) = service["spec"]["selector"].as_object() else {
-            return false;
-        };
-        let labels = &pod["metadata"]["labels"];
-        !selector.is_empty() && selector.iter().all(|(key, value)| labels[key] == *value)
+        ELECTED_USERS.contains(&user.name.as_str())
     }
 }

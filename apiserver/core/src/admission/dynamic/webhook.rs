@@ -1,8 +1,6 @@
 //! What mutating and validating webhooks share: match conditions, the call, and the checks of the
 //! response.
 
-use std::time::Duration;
-
 use api::admission_policy::CompiledPolicy;
 use api::status::Status;
 use http::StatusCode;
@@ -15,9 +13,6 @@ use crate::cluster_state::admission_webhooks::AdmissionWebhook;
 use crate::errors;
 use crate::response::Response;
 use crate::webhook_calls::{ReviewKind, WebhookCall, WebhookError};
-
-/// Maximum timeout of the call for a recovery write. A node gives up some reports after seconds.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State of a webhook call.
 pub(crate) enum CallState<'a> {
@@ -96,12 +91,7 @@ impl<'a> Matcher<'a> {
             return Err(WebhookError::Call(why.to_owned()));
         }
 
-        let timeout = if self.is_recovery_write(hook, &objects.object) {
-            hook.timeout.min(RECOVERY_TIMEOUT)
-        } else {
-            hook.timeout
-        };
-        let target = hook.client.target(self.call.state.snapshot, timeout)?;
+        let target = hook.client.target(self.call.state.snapshot, hook.timeout)?;
         let mut request =
             admission_request::build_request(self.call, &self.attributes, objects.resource);
         request.insert("object".to_owned(), objects.object);
@@ -122,7 +112,7 @@ pub(crate) fn apply_failure_policy(
     object: &Value,
     error: &WebhookError,
 ) -> Result<(), ApiError> {
-    if hook.ignore_failures || matcher.is_recovery_write(hook, object) {
+    if hook.ignore_failures || matcher.is_recovery_write(object) {
         return Ok(());
     }
     let why = format!("failed calling webhook {:?}: {error}", hook.name);
