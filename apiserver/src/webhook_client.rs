@@ -90,18 +90,18 @@ impl WebhookClients {
         let call_error =
             |reason: String| WebhookError::Call(format!("Post {:?}: {reason}", call.url));
 
-        let timeout = self
-            .silent
-            .lock()
-            .begin_call(&call.url, call.timeout, Instant::now());
+        let timeout = if call.may_shorten {
+            self.silent
+                .lock()
+                .begin_call(&call.url, call.timeout, Instant::now())
+        } else {
+            call.timeout
+        };
         let request = self.post(tunnels, call, call.body(&uid));
         let (status, body) = match tokio::time::timeout(timeout, request).await {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => return Err(call_error(hosthttp::with_causes(&*error))),
-            Err(_) => {
-                self.silent.lock().record_timeout(&call.url);
-                return Err(call_error("context deadline exceeded".to_owned()));
-            }
+            Err(_) => return Err(call_error("context deadline exceeded".to_owned())),
         };
         self.silent.lock().record_response(&call.url);
 

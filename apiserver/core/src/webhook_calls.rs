@@ -33,6 +33,8 @@ pub struct WebhookCall {
     pub ca_bundle: Bytes,
     /// Timeout, including the time to connect.
     pub timeout: Duration,
+    /// Whether the timeout may be shortened while the webhook answers no calls.
+    pub may_shorten: bool,
     /// Type of the review.
     pub review: ReviewKind,
     /// `request` of the review as JSON, without its uid.
@@ -117,6 +119,7 @@ impl WebhookCall {
             route,
             ca_bundle,
             timeout,
+            may_shorten: false,
             review,
             request: request.to_string().into(),
         }

@@ -509,6 +509,7 @@ impl Cluster {
             progress.webhook_responses.put(webhook_call, response);
             self.calls.push(
                 json!({"url": url, "body": body, "timeout": webhook_call.timeout.as_secs(),
+                "mayShorten": webhook_call.may_shorten,
                 "route": format!("{:?}", webhook_call.route)}),
             );
         }

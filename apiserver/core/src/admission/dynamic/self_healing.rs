@@ -10,6 +10,7 @@
 
 use super::Matcher;
 use crate::admission::plugin::prelude::*;
+use crate::cluster_state::admission_webhooks::AdmissionWebhook;
 
 /// Users that take part in the leader elections of the control plane.
 const ELECTED_USERS: [&str; 2] = ["system:kube-controller-manager", "system:kube-scheduler"];
@@ -61,6 +62,18 @@ impl Matcher<'_> {
             && WRITABLE_METADATA
                 .into_iter()
                 .all(|field| object["metadata"][field] == old["metadata"][field])
+    }
+
+    /// Whether the call may get a shorter timeout while the webhook is silent. That must not let a
+    /// user's request or a new pod pass unchecked.
+    pub(super) fn may_shorten_call(&self, hook: &AdmissionWebhook, object: &Value) -> bool {
+        if self.is_recovery_write(object) {
+            return true;
+        }
+        if hook.ignore_failures && self.call.is(kinds::POD) {
+            return false;
+        }
+        self.is_from_control_plane()
     }
 
     fn is_from_control_plane(&self) -> bool {

@@ -91,16 +91,16 @@ impl<'a> Matcher<'a> {
             return Err(WebhookError::Call(why.to_owned()));
         }
 
+        let may_shorten = self.may_shorten_call(hook, &objects.object);
         let target = hook.client.target(self.call.state.snapshot, hook.timeout)?;
         let mut request =
             admission_request::build_request(self.call, &self.attributes, objects.resource);
         request.insert("object".to_owned(), objects.object);
         request.insert("oldObject".to_owned(), objects.old);
-        Ok(WebhookCall::new(
-            ReviewKind::Admission,
-            target,
-            &Value::Object(request),
-        ))
+
+        let mut call = WebhookCall::new(ReviewKind::Admission, target, &Value::Object(request));
+        call.may_shorten = may_shorten;
+        Ok(call)
     }
 }
 
