@@ -296,9 +296,11 @@ impl Phases<'_> {
             None => Timestamp::MAX,
         };
 
-        let since = self.nodes.crashes_count_from(since);
         let pods = progress.readiness.pods.iter().copied();
-        self.controller.crashes.check(pods, since, self.view.now)
+        let groups = self.nodes.crashes_count_from(pods, since);
+        groups
+            .into_iter()
+            .find_map(|(from, pods)| self.controller.crashes.check(pods, from, self.view.now))
     }
 
     fn check_objects(&self, revision: &Revision, plan: &mut Plan) -> Option<Failure> {

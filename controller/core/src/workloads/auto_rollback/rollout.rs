@@ -242,12 +242,10 @@ impl Rollout<'_> {
         cx: &Context,
         plan: &mut Plan,
     ) -> Result<Option<State>, (&'static str, String)> {
-        if let Some(message) = self.controller.crashes.check(
-            self.pods(),
-            nodes.crashes_count_from(record.began.0),
-            cx.now,
-        ) {
-            return Err((CRASHED, message));
+        for (from, pods) in nodes.crashes_count_from(self.pods(), record.began.0) {
+            if let Some(message) = self.controller.crashes.check(pods, from, cx.now) {
+                return Err((CRASHED, message));
+            }
         }
 
         let adjust = |time: Timestamp| self.controller.clock_steps.adjust(time, cx.now);

@@ -5,10 +5,11 @@
 //! [outage](super::outages). It ends at the last heartbeats of these nodes.
 //!
 //! - Deadlines and the observation count observed time.
-//! - Crashes count from the end of the last long outage.
+//! - Crashes count from the end of the last long outage. A node without data of the release excuses
+//!   the crashes on other nodes only for a limited time.
 //! - If an outage can explain a rise of errors at the gateway, the observation begins again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -45,6 +46,8 @@ pub struct ReleaseNodes<'a> {
     now: Timestamp,
     moment: MonotonicTime,
     names: BTreeSet<String>,
+    /// Nodes with a pod that [`may_serve_data`].
+    data_nodes: BTreeSet<String>,
     /// Latest [`Self::end_of_restart`] of all pods.
     restarting_until: MonotonicTime,
 }
@@ -57,6 +60,7 @@ impl<'a> ReleaseNodes<'a> {
             now: cx.now,
             moment: cx.moment,
             names: BTreeSet::new(),
+            data_nodes: BTreeSet::new(),
             restarting_until: MonotonicTime::ZERO,
         }
     }
@@ -78,13 +82,20 @@ impl<'a> ReleaseNodes<'a> {
         let mut names = BTreeSet::new();
         for pod in pods.iter().filter(|pod| !is_terminal(pod)) {
             let Some(name) = node_name(pod) else {
-                names.extend(awaited_node(cache, &state, pod));
+                let awaited = awaited_node(cache, &state, pod);
+                if may_serve_data(pod) {
+                    self.data_nodes.extend(awaited.clone());
+                }
+                names.extend(awaited);
                 continue;
             };
             if let Some(node) = state.nodes.get(name)
                 && !is_replaced(pod, node, pods)
             {
                 names.insert(name.to_owned());
+                if may_serve_data(pod) {
+                    self.data_nodes.insert(name.to_owned());
+                }
                 self.restarting_until = self
                     .restarting_until
                     .max(self.end_of_restart(&state, pod, node));
@@ -118,22 +129,55 @@ impl<'a> ReleaseNodes<'a> {
         is_over
     }
 
-    /// Returns the time from which crashes count, at the earliest `since`. A program may crash only
-    /// because its disk hangs, or because the host of its database is down.
-    pub fn crashes_count_from(&self, since: Timestamp) -> Timestamp {
+    /// Groups pods by the time from which their crashes count, at the earliest `since`. A program
+    /// may crash only because its disk hangs, or because the host of its database is down.
+    pub fn crashes_count_from<'p>(
+        &self,
+        pods: impl IntoIterator<Item = &'p Pod>,
+        since: Timestamp,
+    ) -> BTreeMap<Timestamp, Vec<&'p Pod>> {
         let state = self.outages.state.lock();
-        let mut from = since;
-        for node in self.records(&state) {
-            if node.fault.is_some() {
-                return Timestamp::MAX;
+        let limit = since
+            .checked_add(MAX_FOREIGN_DELAY)
+            .unwrap_or(Timestamp::MAX);
+        let mut for_all = since;
+        for name in &self.names {
+            let mut until = self.excuses_crashes_until(&state, name, since);
+            if !self.data_nodes.contains(name) {
+                until = until.min(limit);
             }
-            for outage in &node.history.outages {
-                if outage.end >= outage.start + LONG_OUTAGE && outage.end > self.to_moment(since) {
-                    from = from.max(self.to_wall(outage.end.max(self.restarting_until)));
-                }
+            for_all = for_all.max(until);
+        }
+
+        let mut groups: BTreeMap<Timestamp, Vec<&Pod>> = BTreeMap::new();
+        for pod in pods {
+            let mut from = for_all;
+            if let Some(name) = node_name(pod)
+                && self.names.contains(name)
+            {
+                from = from.max(self.excuses_crashes_until(&state, name, since));
+            }
+            groups.entry(from).or_default().push(pod);
+        }
+        groups
+    }
+
+    /// Returns until when the outages of a node can explain crashes, at the earliest `since`.
+    fn excuses_crashes_until(&self, state: &State, name: &str, since: Timestamp) -> Timestamp {
+        let Some(node) = state.nodes.get(name) else {
+            return since;
+        };
+        if node.fault.is_some() {
+            return Timestamp::MAX;
+        }
+
+        let mut until = since;
+        for outage in &node.history.outages {
+            if outage.end >= outage.start + LONG_OUTAGE && outage.end > self.to_moment(since) {
+                until = until.max(self.to_wall(outage.end.max(self.restarting_until)));
             }
         }
-        from
+        until
     }
 
     /// Like [`check_routes`], but in observed time, and without errors that an outage can explain.
@@ -277,6 +321,14 @@ impl<'a> ReleaseNodes<'a> {
     }
 }
 
+/// Returns whether pods on other nodes may need data that only this pod has.
+fn may_serve_data(pod: &Pod) -> bool {
+    let is_daemon = pod
+        .controller()
+        .is_some_and(|owner| owner.kind == "DaemonSet");
+    !is_daemon && !is_replica_without_data(pod)
+}
+
 /// Returns whether a workload goes on without one of its pods. A host that stays off then does not
 /// hold up the release.
 fn is_replaced(pod: &Pod, node: &NodeRecord, pods: &[&Pod]) -> bool {
@@ -308,4 +360,63 @@ fn awaited_node(cache: &Cache, state: &State, pod: &Pod) -> Option<String> {
     let best =
         allowed.min_by_key(|node| Some(state.nodes.get(node.name())?.history.outages.back()?.end));
     Some(best?.name().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::framework::cache::{CacheSnapshot, ReadableKinds};
+    use crate::framework::settings::ControllerSettings;
+
+    fn pod(kind: &str, node: &str) -> Pod {
+        let owner = json!({"apiVersion": "apps/v1", "kind": kind, "name": "a", "uid": "a",
+            "controller": true});
+        let pod = json!({"apiVersion": "v1", "kind": "Pod",
+            "metadata": {"ownerReferences": [owner]},
+            "spec": {"nodeName": node, "containers": []}});
+        serde_json::from_value(pod).unwrap()
+    }
+
+    #[test]
+    fn only_a_node_with_data_excuses_crashes_elsewhere_for_ever() {
+        let outages = Outages::new(&ControllerSettings {
+            awaits_nodes: true,
+            ..ControllerSettings::default()
+        });
+        outages
+            .state
+            .lock()
+            .nodes
+            .entry("bad".into())
+            .or_default()
+            .fault = Some("off".into());
+
+        let snapshot = CacheSnapshot::default();
+        let readable = ReadableKinds::default();
+        let cache = Cache::new(&snapshot, &readable);
+        let since = Timestamp::UNIX_EPOCH;
+        for (kind, expected) in [
+            ("DaemonSet", add_seconds(since, 300)),
+            ("ReplicaSet", add_seconds(since, 300)),
+            ("StatefulSet", Timestamp::MAX),
+        ] {
+            let mut nodes = ReleaseNodes {
+                outages: &outages,
+                now: since,
+                moment: MonotonicTime::ZERO,
+                names: BTreeSet::new(),
+                data_nodes: BTreeSet::new(),
+                restarting_until: MonotonicTime::ZERO,
+            };
+            let stalled = pod(kind, "bad");
+            let healthy = pod("ReplicaSet", "good");
+            nodes.add_workload(&cache, &[&stalled], &mut Plan::default());
+
+            let groups = nodes.crashes_count_from([&stalled, &healthy], since);
+            assert!(groups[&expected].contains(&&healthy), "{kind}");
+            assert!(groups[&Timestamp::MAX].contains(&&stalled), "{kind}");
+        }
+    }
 }
