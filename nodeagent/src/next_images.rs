@@ -21,6 +21,8 @@ use crate::executor::patch_status;
 use crate::image_manager::ImageManager;
 use crate::pod_manager::PodManager;
 
+/// Maximum number of images that are pulled for one request. The successor pulls the rest.
+const MAX_IMAGES: usize = 16;
 /// Delay after the first failed pull. It doubles, as for the image of a container.
 const FIRST_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
@@ -66,10 +68,11 @@ pub(crate) async fn run(manager: Arc<PodManager>) {
 
 /// Returns the request at a pod, unless its images are pulled or no longer awaited.
 pub(crate) fn open_request(pod: &Pod) -> Option<NextImages> {
-    let request = NextImages::of(pod)?;
+    let mut request = NextImages::of(pod)?;
     if !is_active(pod) || request.result(pod) == Some(PullResult::Pulled) {
         return None;
     }
+    request.images = request.images.into_iter().take(MAX_IMAGES).collect();
     Some(request)
 }
 
@@ -112,4 +115,21 @@ async fn pull(node: &KubeletContext, pod: &Pod, request: &NextImages) -> PullRes
         }
     }
     PullResult::Pulled
+}
+
+#[cfg(test)]
+mod tests {
+    use api_typed::next_images::NEXT_IMAGES;
+
+    use super::*;
+
+    #[test]
+    fn request_is_cut_to_the_maximum_number_of_images() {
+        let images: Vec<String> = (0..100).map(|index| format!("image{index}")).collect();
+        let text = json!({"revision": 2, "images": images}).to_string();
+        let pod = json!({"apiVersion": "v1", "kind": "Pod",
+            "metadata": {"annotations": {NEXT_IMAGES: text}}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        assert_eq!(open_request(&pod).unwrap().images.len(), MAX_IMAGES);
+    }
 }

@@ -37,6 +37,7 @@ mod mutating_admission_webhook;
 mod namespace_lifecycle;
 mod namespace_restore;
 mod network_attachments;
+mod next_images;
 mod node_declared_feature_validator;
 mod node_restriction;
 mod persistent_volume_claim_resize;
@@ -99,6 +100,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     registry_status::PLUGIN,
     app_status::PLUGIN,
     app_owned::PLUGIN,
+    next_images::PLUGIN,
     mutating_admission_policy::PLUGIN,
     mutating_admission_webhook::PLUGIN,
     image_architectures::PLUGIN,

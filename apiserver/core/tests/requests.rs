@@ -316,6 +316,11 @@ fn failed_webhook_lets_only_recovery_writes_pass() {
 }
 
 #[test]
+fn only_the_app_controller_requests_next_images() {
+    check(include_str!("fixtures/next_images.txt"));
+}
+
+#[test]
 fn webhooks_apply_to_all_kinds_of_writes() {
     check(include_str!("fixtures/webhook_verbs.txt"));
 }
