@@ -33,7 +33,7 @@ struct Tables<'a> {
 /// Line of `/proc/self/mountinfo`.
 struct Mount {
     point: PathBuf,
-    /// Whether this is a whole file system that keeps data, and no bind mount of a part.
+    /// Whether this is a whole file system or subvolume that keeps data, and no bind mount of a part.
     is_disk: bool,
 }
 
@@ -111,9 +111,13 @@ impl Mount {
         let (mount, file_system) = line.split_once(" - ")?;
         let (fs_type, source) = file_system.split_once(' ')?;
         let keeps_data = source.starts_with("/dev/") || DEVICELESS_TYPES.contains(&fs_type);
+
+        let root = mount.split(' ').nth(ROOT_FIELD)?;
+        let mut options = file_system.rsplit(' ').next()?.split(',');
+        let is_subvolume = options.any(|option| option.strip_prefix("subvol=") == Some(root));
         Some(Self {
             point: unescape(mount.split(' ').nth(MOUNT_POINT_FIELD)?).into(),
-            is_disk: keeps_data && mount.split(' ').nth(ROOT_FIELD) == Some("/"),
+            is_disk: keeps_data && (root == "/" || is_subvolume),
         })
     }
 }
@@ -203,6 +207,14 @@ mod tests {
                 expected,
                 "{fstab}: {path}"
             );
+        }
+    }
+
+    #[test]
+    fn subvolume_is_a_disk_but_a_directory_in_it_is_not() {
+        for (root, expected) in [("/@orlop", true), ("/@orlop/db", false)] {
+            let line = format!("30 1 0:40 {root} /disk rw - btrfs /dev/sdb rw,subvol=/@orlop");
+            assert_eq!(Mount::parse(&line).unwrap().is_disk, expected, "{root}");
         }
     }
 
