@@ -18,7 +18,7 @@ SERVER_NAME = "kubernetes"
 
 
 def test_stopped_server(servers: Servers) -> None:
-    """An agent and a command leave their stopped server without waiting for the connection to fail."""
+    """An agent and a command leave their stopped server before the connection fails."""
     watcher, watched = servers.watcher_and_watched()
 
     def departures() -> int:
