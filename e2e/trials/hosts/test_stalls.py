@@ -9,6 +9,7 @@ import pytest
 from lab import faults
 from lab.hosts import Host
 from lab.installation import wait_until_ready
+from lab.waiting import wait_until
 from trials.apps.load import Load
 from trials.hosts.servers import SERVER_NEEDS, Servers
 from trials.hosts.websites import GATEWAY_PORT, Website
@@ -35,7 +36,7 @@ def test_stall_during_rollout(servers: Servers, part: str, subtests: pytest.Subt
     for turn, seconds in enumerate(durations):
         # These two roles have the most to lose. Both move when a server stalls.
         host = servers.controller() if turn % 2 else servers.leader()
-        visitors = roll_out_during(stall(host, part), seconds, front, back)
+        visitors = roll_out_during_stall(host, part, seconds, front, back)
         wait_until_ready(servers.namespace.cluster, host)
 
         log.info("%s of %s, %d s: %.1f s of failures", part, host, seconds, visitors.outage)
@@ -52,16 +53,21 @@ def stall(host: Host, part: str) -> AbstractContextManager[None]:
     return faults.stalled(host, part)
 
 
-def roll_out_during(
-    fault: AbstractContextManager[None], seconds: int, front: Website, back: Website
+def roll_out_during_stall(
+    host: Host, part: str, seconds: int, front: Website, back: Website
 ) -> Load:
     """Replaces the pods of both websites, and returns the requests that were sent meanwhile."""
     with front.visitors([GATEWAY_PORT, front.node_port], rate=2) as visitors:
         front.start_rollout()
         back.start_rollout()
-        with fault:
+        with stall(host, part):
             time.sleep(seconds)
 
+        # A server refuses requests until it has caught up.
+        wait_until(
+            lambda: front.namespace.api.request("GET", "/api/v1/nodes").status == 200,
+            "the test's server answers",
+        )
         front.wait_for_rollout()
         back.wait_for_rollout()
     return visitors
