@@ -182,6 +182,10 @@ pub struct AppStatus {
     pub workloads: Vec<WorkloadStatus>,
     /// Objects that the controller may have written, except claims and Jobs. It prunes no others.
     pub objects: Vec<ObjectId>,
+    /// The [`entry_digest`] of each object that still exists, although the target revision does
+    /// not list the object. It tells which earlier revision was last applied to the object.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removed_digests: Vec<String>,
     /// Objects that were pruned. One returns to `objects` if it appears again, by a write whose response was lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pruned: Vec<ObjectId>,

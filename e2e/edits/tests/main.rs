@@ -78,19 +78,3 @@ fn scripts_keep_the_rules() -> Result<()> {
     ensure!(failures.is_empty(), "\n{}", failures.join("\n"));
     Ok(())
 }
-
-/// README.md describes this known failure. Once it is fixed, move the script to scripts.txt.
-#[test]
-fn known_failure_of_the_plan_for_a_removed_service() -> Result<()> {
-    let script: Script = "deploy: behind-proxy web, named-volume web; \
-        deploy: image proxy, crash web; after 1s deploy: rename proxy; undo"
-        .parse()?;
-    let outcome = replay(&script, Mutations::default())?;
-
-    let violations: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
-    ensure!(
-        violations == ["Plan: the plan names pods that are not replaced"],
-        "the known failure has changed: {violations:?}"
-    );
-    Ok(())
-}

@@ -113,14 +113,17 @@ impl App {
                 .workloads
                 .iter()
                 .any(|workload| workload.kind == id.kind && workload.name == id.name);
-            if spec.entry(id).is_none() && !is_unapplied {
-                spec.objects.extend(
-                    earlier
-                        .clone()
-                        .find(|entry| ObjectId::of(entry) == *id)
-                        .cloned(),
-                );
+            if spec.entry(id).is_some() || is_unapplied {
+                continue;
             }
+
+            // The newest entry may be of a revision that was superseded before it was applied. It
+            // is only the best estimate for a status that an earlier version of Orlop has written.
+            let mut entries = earlier.clone().filter(|entry| ObjectId::of(entry) == *id);
+            let newest = entries.clone().next();
+            let applied =
+                entries.find(|entry| status.removed_digests.contains(&entry_digest(entry)));
+            spec.objects.extend(applied.or(newest).cloned());
         }
         Ok(spec)
     }

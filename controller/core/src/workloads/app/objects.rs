@@ -97,6 +97,15 @@ pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
     {
         pruned.clear();
     }
+
+    status.removed_digests.clear();
+    for id in objects.iter().filter(|id| !needed.contains(id)) {
+        let digest = view.applied_digest(id);
+        if !digest.is_empty() {
+            status.removed_digests.push(digest.to_owned());
+        }
+    }
+
     status.objects = objects;
     status.pruned = pruned;
     update_grants(view, status, &needed);
