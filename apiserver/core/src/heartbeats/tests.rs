@@ -51,9 +51,10 @@ impl Server {
         server.snapshot = Snapshot::for_tests([
             ("/core/nodes/a", "{}"),
             ("/core/nodes/b", "{}"),
-            ("/coordination.k8s.io/leases/kube-node-lease/b", lease),
             ("/discovery.k8s.io/endpointslices/shop/web", "{}"),
+            ("/coordination.k8s.io/leases/kube-node-lease/b", lease),
         ]);
+        assert_eq!(routing::newest_slice(&server.snapshot), 4);
         server
     }
 
