@@ -15,16 +15,21 @@ from lab.commands import run
 from lab.hosts import Labs
 from lab.installation import install
 from lab.traffic import Response, http_get, http_request
-from lab.waiting import assert_becomes, wait_until
+from lab.waiting import assert_becomes, scaled, wait_until
 from trials.apps.load import Load
 
-pytestmark = pytest.mark.needs("clients/prepare-apps", "pebble", "setpriv")
+pytestmark = [
+    pytest.mark.needs("clients/prepare-apps", "pebble", "setpriv"),
+    # The first test also installs the cluster and builds the images.
+    pytest.mark.timeout(scaled(1800)),
+]
 
 # All in seconds.
 UNCHANGED_LIMIT = 1
 SAVE_LIMIT = 3
 ROLLBACK_LIMIT = 90
-PROGRESS_DEADLINE = 45
+# Sound releases must meet this deadline too, including the first pulls of their images.
+PROGRESS_DEADLINE = int(scaled(45))
 DEPLOY_TIMEOUT = 1200
 
 # The reason of the rollback, for each value of the guest book's variable BREAK.
