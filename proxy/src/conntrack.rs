@@ -51,6 +51,13 @@ const STATUS: u16 = 3;
 /// Bits of [`STATUS`] (`IPS_SEEN_REPLY`, `IPS_DST_NAT`).
 const SEEN_REPLY: u32 = 1 << 1;
 const DESTINATION_NAT: u32 = 1 << 5;
+/// Nested attributes that lead to the state of a TCP connection (`CTA_PROTOINFO_TCP_STATE`).
+const PROTOCOL_INFO: u16 = 4;
+const TCP_INFO: u16 = 1;
+const TCP_STATE: u16 = 1;
+/// Values of [`TCP_STATE`] during the handshake.
+const SYN_SENT: u8 = 1;
+const SYN_RECEIVED: u8 = 2;
 
 /// One direction of a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,14 +126,32 @@ pub fn delete_entries_of(
     })
 }
 
-/// Deletes the entries for which `should_delete` returns true. It gets the encoded tuples of both
-/// directions, and the status.
-fn delete_entries(
-    socket: &Socket,
-    family: IpFamily,
-    should_delete: impl Fn(&[u8], &[u8], u32) -> bool,
-) -> Result<(), NetlinkError> {
-    let family = hostnet::nftables::table_family(family);
+/// Returns whether a TCP connection that was translated to one of `backends` is in its handshake.
+///
+/// # Errors
+/// If the kernel cannot list the entries.
+pub fn has_handshakes(socket: &Socket, backends: &BTreeSet<IpAddr>) -> Result<bool, NetlinkError> {
+    let mut is_found = false;
+    let all_families = nix::libc::AF_UNSPEC as u8;
+    socket.dump(&list_request(all_families), |entry| {
+        is_found |= handshake_backend(entry).is_some_and(|backend| backends.contains(&backend));
+    })?;
+    Ok(is_found)
+}
+
+/// Returns the backend of an entry, if the entry is a translated TCP connection in its handshake.
+fn handshake_backend(entry: &[u8]) -> Option<IpAddr> {
+    let tcp = attribute(attribute(entry, PROTOCOL_INFO)?, TCP_INFO)?;
+    let state = *attribute(tcp, TCP_STATE)?.first()?;
+    let is_translated = number(entry, STATUS)? & DESTINATION_NAT != 0;
+    if !is_translated || !matches!(state, SYN_SENT | SYN_RECEIVED) {
+        return None;
+    }
+    parse_address(attribute(entry, TUPLE_REPLY)?, SOURCE)
+}
+
+/// Returns the request for all entries of an address family.
+fn list_request(family: u8) -> NlBatch {
     let mut request = NlBatch::default();
     let description = "listing of conntrack entries".to_owned();
     request.message(
@@ -137,9 +162,19 @@ fn delete_entries(
         &NlAttributes::default(),
         description,
     );
+    request
+}
 
+/// Deletes the entries for which `should_delete` returns true. It gets the encoded tuples of both
+/// directions, and the status.
+fn delete_entries(
+    socket: &Socket,
+    family: IpFamily,
+    should_delete: impl Fn(&[u8], &[u8], u32) -> bool,
+) -> Result<(), NetlinkError> {
+    let family = hostnet::nftables::table_family(family);
     let mut tuples_to_delete = Vec::new();
-    socket.dump(&request, |payload| {
+    socket.dump(&list_request(family), |payload| {
         if let Some(original) = attribute(payload, TUPLE_ORIGINAL)
             && let Some(reply) = attribute(payload, TUPLE_REPLY)
             && should_delete(original, reply, number(payload, STATUS).unwrap_or_default())
@@ -379,5 +414,32 @@ mod tests {
         check("10.89.0.11:53", "10.244.0.8:53", CLIENT, true);
         check("10.89.0.11:53", "10.89.0.11:53", CLIENT, true);
         check("192.0.2.1:53", "192.0.2.1:53", "10.89.0.11:4000", false);
+    }
+
+    #[test]
+    fn only_translated_connections_in_their_handshake_are_awaited() {
+        fn encode(kind: u16, value: &[u8]) -> Vec<u8> {
+            let length = u16::try_from(value.len() + 4).unwrap();
+            let mut bytes = length.to_ne_bytes().to_vec();
+            bytes.extend(kind.to_ne_bytes());
+            bytes.extend(value);
+            bytes.resize(bytes.len().next_multiple_of(4), 0);
+            bytes
+        }
+        let check = |state: u8, status: u32| {
+            let addresses = encode(TUPLE_ADDRESSES, &encode(SOURCE.0, &[10, 244, 0, 2]));
+            let tcp = encode(TCP_INFO, &encode(TCP_STATE, &[state]));
+            let mut entry = encode(TUPLE_REPLY, &addresses);
+            entry.extend(encode(STATUS, &status.to_be_bytes()));
+            entry.extend(encode(PROTOCOL_INFO, &tcp));
+            handshake_backend(&entry)
+        };
+
+        let backend = Some(IpAddr::from([10, 244, 0, 2]));
+        let established = 3;
+        assert_eq!(check(SYN_SENT, DESTINATION_NAT), backend);
+        assert_eq!(check(SYN_RECEIVED, DESTINATION_NAT | SEEN_REPLY), backend);
+        assert_eq!(check(established, DESTINATION_NAT | SEEN_REPLY), None);
+        assert_eq!(check(SYN_SENT, 0), None);
     }
 }

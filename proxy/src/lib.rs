@@ -11,6 +11,7 @@ pub mod sync_status;
 
 mod announcer;
 mod conntrack;
+mod handshakes;
 mod health_check;
 mod load_balancers;
 mod localhost_proxy;
@@ -55,6 +56,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 pub use crate::conntrack::set_conntrack_timeouts;
+use crate::handshakes::AppliedChange;
 use crate::load_balancers::LoadBalancers;
 pub use crate::localhost_proxy::LocalhostProxy;
 pub use crate::neighbour_socket::NeighbourSocket;
@@ -189,6 +191,11 @@ async fn run_proxy(
         .await
         .map_err(Error::Addresses)?;
 
+    let conntrack_socket = proxier::open_socket(config.netns.as_deref())?;
+    let (applied_changes, changes) = tokio::sync::mpsc::unbounded_channel();
+    let publishing =
+        handshakes::publish_revisions(conntrack_socket, changes, config.synced_revision);
+
     let families = config.cidrs.iter().map(ClusterCidrs::family);
     let mut proxy = ProxyServer {
         host_addresses,
@@ -224,12 +231,13 @@ async fn run_proxy(
         published_zone: config.published_zone,
         ruleset_monitor,
         zone,
-        synced_revision: config.synced_revision,
+        applied_changes,
     };
     proxy.slices.add_index(BY_SERVICE, service_of);
 
     let result = tokio::select! {
         result = proxy.sync_loop(config.netns.as_deref()) => result,
+        () = publishing => Ok(()),
         () = shutdown.cancelled() => Ok(()),
     };
     drop(dns_server);
@@ -320,7 +328,7 @@ struct ProxyServer {
     published_zone: tokio::sync::watch::Sender<Option<Arc<ClusterZone>>>,
     ruleset_monitor: RulesetMonitor,
     zone: Arc<ArcSwap<ClusterZone>>,
-    synced_revision: tokio::sync::watch::Sender<u64>,
+    applied_changes: tokio::sync::mpsc::UnboundedSender<AppliedChange>,
 }
 
 impl ProxyServer {
@@ -400,9 +408,7 @@ impl ProxyServer {
             changes
                 .trigger_times
                 .record_programmed(jiff::Timestamp::now());
-            self.synced_revision.send_if_modified(|published| {
-                std::mem::replace(published, synced_revision) != synced_revision
-            });
+            self.report_applied(synced_revision);
 
             // Wait for the next change. A subscription ends when its informer stops.
             tokio::select! {
@@ -433,6 +439,17 @@ impl ProxyServer {
                 Ok(()) = self.ruleset_monitor.changed() => self.check_rules().await,
             }
         }
+    }
+
+    /// Passes a revision that is in effect on to [`handshakes::publish_revisions`].
+    fn report_applied(&mut self, revision: u64) {
+        let proxiers = self.proxiers.iter_mut();
+        let removed_backends = proxiers.flat_map(Proxier::take_removed_backends).collect();
+        // Error ignored: the receiver lives as long as the sync loop.
+        let _ = self.applied_changes.send(AppliedChange {
+            revision,
+            removed_backends,
+        });
     }
 
     /// Sets the routes of the additional ServiceCIDRs, and hands their ranges to the next sync.

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use hostnet::netns;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::Fingerprint;
-use proxy_core::ruleset::Ruleset;
+use proxy_core::ruleset::{Entry, Ruleset, RulesetChange};
 use proxy_core::services::{Backend, Frontend, Protocol, ServiceRules};
 
 use crate::nft_rules::{ClusterCidrs, DNS_PORT};
@@ -39,6 +39,8 @@ pub struct Proxier {
     /// Backends that stayed in the rules when they became unreachable, because their Service had no
     /// others.
     fallback_backends: BTreeSet<IpAddr>,
+    /// Backends that have left the rules since [`Proxier::take_removed_backends`].
+    removed_backends: BTreeSet<IpAddr>,
 }
 
 pub(crate) fn open_socket(netns: Option<&Path>) -> Result<Socket, Error> {
@@ -81,6 +83,7 @@ impl Proxier {
             stale_udp_frontends: BTreeSet::new(),
             unreachable_backends: BTreeSet::new(),
             fallback_backends: BTreeSet::new(),
+            removed_backends: BTreeSet::new(),
         })
     }
 
@@ -98,6 +101,13 @@ impl Proxier {
     pub fn redirect_connection_attempts(&mut self, backends: impl Iterator<Item = IpAddr>) {
         self.unreachable_backends
             .extend(backends.filter(|address| self.cidrs.family().has(*address)));
+    }
+
+    /// Returns the backends that have left the rules since the last call.
+    pub(crate) fn take_removed_backends(&mut self) -> BTreeSet<IpAddr> {
+        let mut removed = std::mem::take(&mut self.removed_backends);
+        removed.retain(|address| !self.ruleset.has_backend(*address));
+        removed
     }
 
     /// Sets the ranges of the additional ServiceCIDRs. After a change, the next [`Proxier::apply`]
@@ -154,12 +164,18 @@ impl Proxier {
         &mut self,
         services: Vec<(String, ServiceRules)>,
     ) -> Result<(), NetlinkError> {
-        let mut changes = Vec::new();
+        let mut changes: Vec<RulesetChange> = Vec::new();
         for (key, mut rules) in services {
             rules.retain(|frontend, _| self.cidrs.family().has(frontend.address));
             let update = self.ruleset.set(&key, rules);
             changes.extend(update.changes);
             self.stale_udp_frontends.extend(update.stale_udp_frontends);
+        }
+
+        for change in &changes {
+            if let RulesetChange::Remove(Entry::Backend(.., backend)) = change {
+                self.removed_backends.insert(backend.address);
+            }
         }
 
         // If the state of the kernel is unknown, replace the whole table instead of sending
