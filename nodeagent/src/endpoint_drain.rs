@@ -116,17 +116,52 @@ fn is_maintained(node: &KubeletContext, slice: &EndpointSlice) -> bool {
         .is_some_and(|service| !service.is_terminating())
 }
 
-/// Whether a slice lists the pod as ready, and does not know yet that it terminates. With
-/// `publishNotReadyAddresses`, a pod stays ready until it is gone, so waiting would not help.
+/// Whether a slice lists the pod, and does not know yet that it terminates. `ready` is no evidence:
+/// the cached slice may be from the pod's start, while other nodes already route to the pod.
 fn offers(slice: &EndpointSlice, pod: &Pod) -> bool {
     slice.endpoints.iter().flatten().any(|endpoint| {
         let uid = endpoint
             .target_ref
             .as_ref()
             .and_then(|target| target.uid.as_deref());
-        let is_withdrawn = endpoint.conditions.as_ref().is_some_and(|conditions| {
-            conditions.ready == Some(false) || conditions.terminating == Some(true)
-        });
+        let is_withdrawn = endpoint
+            .conditions
+            .as_ref()
+            .is_some_and(|conditions| conditions.terminating == Some(true));
         uid == Some(pod.uid()) && !is_withdrawn
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::ObjectReference;
+    use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
+
+    use super::*;
+
+    #[test]
+    fn only_a_terminating_endpoint_is_withdrawn() {
+        let mut pod = Pod::default();
+        pod.metadata.uid = Some("uid".into());
+        let slice = |ready: bool, terminating: bool| EndpointSlice {
+            endpoints: Some(vec![Endpoint {
+                target_ref: Some(ObjectReference {
+                    uid: Some("uid".into()),
+                    ..ObjectReference::default()
+                }),
+                conditions: Some(EndpointConditions {
+                    ready: Some(ready),
+                    serving: None,
+                    terminating: Some(terminating),
+                }),
+                ..Endpoint::default()
+            }]),
+            ..EndpointSlice::default()
+        };
+
+        for ready in [false, true] {
+            assert!(offers(&slice(ready, false), &pod));
+            assert!(!offers(&slice(ready, true), &pod));
+        }
+    }
 }
