@@ -194,6 +194,8 @@ pub struct PodStateMachine {
     is_status_current: bool,
     /// Time at which a container was last stopped because its image has changed.
     image_changed_at: Option<Timestamp>,
+    /// Time at which the agent last restored a condition `Ready` that another client had cleared.
+    ready_restored_at: Option<Timestamp>,
 
     actions: VecDeque<PodAction>,
     /// Time of the next [`PodEvent::Tick`].

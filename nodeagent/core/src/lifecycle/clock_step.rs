@@ -31,6 +31,7 @@ impl PodStateMachine {
             &mut self.stop_deadline,
             &mut self.kill_deadline,
             &mut self.image_changed_at,
+            &mut self.ready_restored_at,
             &mut self.wake,
         ];
         for deadline in deadlines.into_iter().flatten() {

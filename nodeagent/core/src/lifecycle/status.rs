@@ -24,6 +24,25 @@ use crate::{pod, qos, saturating_time};
 /// sync and reports the result after its next relist, so clients expect that a quick replacement
 /// leaves the pod ready.
 const IMAGE_CHANGE_DELAY: Duration = Duration::from_secs(1);
+/// Minimum time between two patches that restore the condition `Ready`. This is a rate limit: the
+/// node lifecycle controller clears the condition again for as long as the node is not ready.
+const RESTORE_READY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Returns whether `status` restores a condition `Ready` that another client has cleared. The agent
+/// itself always gives a reason.
+fn restores_readiness(reported: &PodStatus, status: &PodStatus) -> bool {
+    fn ready(status: &PodStatus) -> Option<&PodCondition> {
+        let mut conditions = status.conditions.iter().flatten();
+        conditions.find(|condition| condition.type_ == "Ready")
+    }
+
+    match (ready(reported), ready(status)) {
+        (Some(before), Some(after)) => {
+            !before.is_true() && before.reason.is_none() && after.is_true()
+        }
+        _ => false,
+    }
+}
 
 impl PodStateMachine {
     /// Returns whether the agent is in a position to write the pod's status.
@@ -65,7 +84,20 @@ impl PodStateMachine {
             }
         }
 
+        let is_restoring = restores_readiness(self.reported_status(), &status);
+        if is_restoring && let Some(restored_at) = self.ready_restored_at {
+            let delayed_until =
+                saturating_time::saturating_add(restored_at, RESTORE_READY_INTERVAL);
+            if saturating_time::is_deadline_pending(delayed_until, now, RESTORE_READY_INTERVAL) {
+                self.wake_at(delayed_until);
+                return;
+            }
+        }
+
         if self.patch.try_begin(&mut self.wake, now) {
+            if is_restoring {
+                self.ready_restored_at = Some(now);
+            }
             self.status_in_flight = Some(Box::new(status));
             self.actions.push_back(PodAction::PatchStatus(body));
         }

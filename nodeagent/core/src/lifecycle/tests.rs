@@ -10,6 +10,7 @@ mod resize;
 mod restart_rules;
 mod status;
 mod terminal_phase;
+mod unready_node;
 mod volumes;
 
 use std::collections::BTreeMap;
