@@ -1,8 +1,9 @@
 // An HTTP server on port 8080 that finishes its requests after SIGTERM, and then exits at once.
 //
 // It starts to listen after $START_SECONDS. With $UPSTREAM, it passes each request except those
-// for /healthz on to the host of that name, and answers with 502 if that fails.
+// for /healthz on to the host of that name, and answers with 502 and the cause if that fails.
 #include <err.h>
+#include <errno.h>
 #include <netdb.h>
 #include <poll.h>
 #include <pthread.h>
@@ -15,11 +16,16 @@
 #include <sys/signalfd.h>
 #include <unistd.h>
 
-static bool answers(const char *name) {
+// Returns whether the host answers with 200. Otherwise writes the step that failed to `failure`.
+static bool answers(const char *name, char *failure, size_t size) {
     struct addrinfo hints = {.ai_family = AF_INET, .ai_socktype = SOCK_STREAM};
     struct addrinfo *found;
-    if (getaddrinfo(name, "8080", &hints, &found))
+    errno = 0;
+    int code = getaddrinfo(name, "8080", &hints, &found);
+    if (code) {
+        snprintf(failure, size, "resolve %s: %s, errno %d (%m)", name, gai_strerror(code), errno);
         return false;
+    }
 
     int peer = socket(AF_INET, SOCK_STREAM, 0);
     struct timeval timeout = {.tv_sec = 3};
@@ -27,12 +33,23 @@ static bool answers(const char *name) {
     setsockopt(peer, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
 
     char response[512] = "";
-    bool has_answered = connect(peer, found->ai_addr, found->ai_addrlen) == 0 &&
-                        dprintf(peer, "GET / HTTP/1.0\r\n\r\n") > 0 &&
-                        read(peer, response, sizeof response - 1) > 0;
+    const char *step = NULL;
+    errno = 0;
+    if (connect(peer, found->ai_addr, found->ai_addrlen))
+        step = "connect to";
+    else if (dprintf(peer, "GET / HTTP/1.0\r\n\r\n") < 0)
+        step = "write to";
+    else if (read(peer, response, sizeof response - 1) < 0)
+        step = "read from";
+    else if (!strstr(response, " 200 "))
+        step = *response ? "bad status from" : "end of file from";
+
+    // A timeout shows as EINPROGRESS or EAGAIN.
+    if (step)
+        snprintf(failure, size, "%s %s: errno %d (%m)", step, name, errno);
     close(peer);
     freeaddrinfo(found);
-    return has_answered && strstr(response, " 200 ");
+    return !step;
 }
 
 static void *serve(void *argument) {
@@ -40,9 +57,12 @@ static void *serve(void *argument) {
     char request[4096] = "";
     if (read(client, request, sizeof request - 1) > 0) {
         const char *upstream = getenv("UPSTREAM");
-        bool is_ok = !upstream || strstr(request, " /healthz ") || answers(upstream);
+        char body[256] = "";
+        bool is_ok =
+            !upstream || strstr(request, " /healthz ") || answers(upstream, body, sizeof body);
         const char *status = is_ok ? "200 OK" : "502 Bad Gateway";
-        dprintf(client, "HTTP/1.1 %s\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", status);
+        dprintf(client, "HTTP/1.1 %s\r\nConnection: close\r\nContent-Length: %zu\r\n\r\n%s", status,
+                strlen(body), body);
     }
     close(client);
     return NULL;
