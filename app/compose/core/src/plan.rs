@@ -25,6 +25,9 @@ pub use self::summary::summary;
 use crate::change::Change;
 use crate::variables::Variables;
 
+/// Interruption of a service that the release itself does not stop.
+const STOPPED_BY_ROLLBACK: &str = "only if the release fails: a rollback stops it first";
+
 /// What a deployment is compared with.
 #[derive(Clone, Default)]
 pub struct Current {
@@ -42,7 +45,7 @@ struct Comparison<'a> {
     namespace: &'a str,
     current: &'a Current,
     runs: &'a [JobRuns],
-    /// Services that have exited, and so cannot be interrupted.
+    /// Services that have exited, so that only a rollback can interrupt them.
     exited: Vec<&'a str>,
     /// Services that a revision has changed which is still being rolled out or observed.
     unconfirmed: Vec<&'a str>,
@@ -303,7 +306,18 @@ impl Comparison<'_> {
         let Some(new) = self.new.iter().find(|new| new.id == old.id) else {
             return Some("it is deleted".to_owned());
         };
-        if replicas(old) == 0 || self.exited.contains(&old.service) {
+        let is_down = |workload: &Workload| {
+            let is_recreated = workload.entry["spec"]["strategy"]["type"] == "Recreate";
+            stops_first(workload.entry) && (is_recreated || replicas(workload) == 1)
+        };
+        if replicas(old) == 0 {
+            return None;
+        }
+        if self.exited.contains(&old.service) {
+            let is_started = replicas(new) > 0 && old.entry != new.entry;
+            if is_started && (is_down(old) || is_down(new)) {
+                return Some(STOPPED_BY_ROLLBACK.to_owned());
+            }
             return None;
         }
         if replicas(new) == 0 {
@@ -325,10 +339,6 @@ impl Comparison<'_> {
             }
         }
 
-        let is_down = |workload: &Workload| {
-            let is_recreated = workload.entry["spec"]["strategy"]["type"] == "Recreate";
-            stops_first(workload.entry) && (is_recreated || replicas(workload) == 1)
-        };
         if old.template() == new.template() {
             let may_return = self.unconfirmed.contains(&old.service) && is_down(old);
             may_return.then(|| {
@@ -337,7 +347,7 @@ impl Comparison<'_> {
         } else if is_down(new) {
             Some(stop_first_reason(new))
         } else {
-            is_down(old).then(|| "only if the release fails: a rollback stops it first".to_owned())
+            is_down(old).then(|| STOPPED_BY_ROLLBACK.to_owned())
         }
     }
 }
