@@ -19,6 +19,8 @@ use api_typed::pod::{is_active, is_replica_without_data, is_terminal, node_name,
 use api_typed::storage::{pod_claim_keys, volume_name, volume_node_affinity};
 use client_core::clock::MonotonicTime;
 use jiff::Timestamp;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 
 use super::outages::{MAX_FOREIGN_DELAY, NodeRecord, Outages, Rise, State};
@@ -325,7 +327,7 @@ impl<'a> ReleaseNodes<'a> {
 fn may_serve_data(pod: &Pod) -> bool {
     let is_daemon = pod
         .controller()
-        .is_some_and(|owner| owner.kind == "DaemonSet");
+        .is_some_and(|owner| owner.kind == DaemonSet::KIND);
     !is_daemon && !is_replica_without_data(pod)
 }
 
