@@ -182,10 +182,9 @@ pub struct AppStatus {
     pub workloads: Vec<WorkloadStatus>,
     /// Objects that the controller may have written, except claims and Jobs. It prunes no others.
     pub objects: Vec<ObjectId>,
-    /// The [`entry_digest`] of each object that still exists, although the target revision does
-    /// not list the object. It tells which earlier revision was last applied to the object.
+    /// Objects of other revisions that still exist, although the target revision lacks them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub removed_digests: Vec<String>,
+    pub removed: Vec<RemovedObject>,
     /// Objects that were pruned. One returns to `objects` if it appears again, by a write whose response was lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pruned: Vec<ObjectId>,
@@ -199,6 +198,19 @@ pub struct AppStatus {
     pub jobs: Vec<JobRuns>,
     /// Conditions; see [`READY`].
     pub conditions: Vec<Condition>,
+}
+
+/// State of an object that waits to be pruned. The next revision may list the object again.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RemovedObject {
+    /// Identity of the object.
+    pub id: ObjectId,
+    /// The [`entry_digest`] of the entry that was last applied to the object.
+    pub applied_digest: String,
+    /// Whether the object is a workload of which at least one replica has exited.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_exited_pods: bool,
 }
 
 /// Record of a revision.

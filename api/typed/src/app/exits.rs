@@ -34,8 +34,14 @@ pub fn is_stopped_by_exit(workload: &Value) -> bool {
 impl App {
     /// Returns whether at least one replica of a workload has exited.
     pub fn has_exited_pods(&self, id: &ObjectId) -> bool {
-        let mut workloads = self.status.iter().flat_map(|status| &status.workloads);
-        workloads.any(|workload| {
+        let Some(status) = &self.status else {
+            return false;
+        };
+        if let Some(removed) = status.removed.iter().find(|removed| removed.id == *id) {
+            return removed.has_exited_pods;
+        }
+
+        status.workloads.iter().any(|workload| {
             workload.has_exited_pods && workload.kind == id.kind && workload.name == id.name
         })
     }

@@ -121,8 +121,10 @@ impl App {
             // is only the best estimate for a status that an earlier version of Orlop has written.
             let mut entries = earlier.clone().filter(|entry| ObjectId::of(entry) == *id);
             let newest = entries.clone().next();
-            let applied =
-                entries.find(|entry| status.removed_digests.contains(&entry_digest(entry)));
+            let removed = status.removed.iter().find(|removed| removed.id == *id);
+            let applied = removed.and_then(|removed| {
+                entries.find(|entry| entry_digest(entry) == removed.applied_digest)
+            });
             spec.objects.extend(applied.or(newest).cloned());
         }
         Ok(spec)

@@ -56,6 +56,21 @@ fn share_file_versions(entries: &mut [Value], translated: &AppSpec) {
     }
 }
 
+/// Returns whether a rollback has yet to replace or delete objects of the failed release. Even a
+/// deployment of the rollback's own target then changes something.
+fn has_unfinished_rollback(app: &App) -> bool {
+    let Some(status) = &app.status else {
+        return false;
+    };
+    let last = status.revisions.last();
+    if last.is_none_or(|last| last.number == status.target_revision) {
+        return false;
+    }
+
+    let mut workloads = status.workloads.iter();
+    !status.removed.is_empty() || workloads.any(|workload| workload.applied_digest.is_some())
+}
+
 // === impl Selected ===
 
 impl Selected {
@@ -204,7 +219,7 @@ impl Selected {
 
         // An undo changed the App without running its tasks, so the next deployment runs them.
         if let Some(app) = app
-            && (is_changed || app.spec.rollback_to.is_some())
+            && (is_changed || has_unfinished_rollback(app) || app.spec.rollback_to.is_some())
         {
             spec.repeat_tasks(app, &|entry| self.has_entry(entry));
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use api_typed::app::{
     self, APP_LABEL, APPLIED_DIGEST, App, AppSpec, AppStatus, CONTROLLER, DATA_FROM, ObjectId,
-    WorkloadKind,
+    RemovedObject, WorkloadKind,
 };
 use api_typed::object::{Object as _, TypedObject, controller_reference};
 use k8s_openapi::Resource as _;
@@ -98,11 +98,15 @@ pub(super) fn update_inventory(view: &View, status: &mut AppStatus) {
         pruned.clear();
     }
 
-    status.removed_digests.clear();
+    status.removed.clear();
     for id in objects.iter().filter(|id| !needed.contains(id)) {
         let digest = view.applied_digest(id);
         if !digest.is_empty() {
-            status.removed_digests.push(digest.to_owned());
+            status.removed.push(RemovedObject {
+                id: id.clone(),
+                applied_digest: digest.to_owned(),
+                has_exited_pods: view.has_exited_pods(id),
+            });
         }
     }
 

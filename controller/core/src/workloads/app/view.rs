@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use api_typed::app::{
-    APPLIED_DIGEST, App, AppObjects, AppSpec, AppStatus, ObjectId, Phase, Workload, WorkloadKind,
+    APPLIED_DIGEST, App, AppObjects, AppSpec, AppStatus, BY_EXIT, ObjectId, Phase, STOPPED,
+    Workload, WorkloadKind, has_exited,
 };
 use api_typed::object::Object as _;
 use jiff::Timestamp;
@@ -95,6 +96,14 @@ impl<'a> View<'a> {
             .into_iter()
             .flat_map(|uid| self.cache.owned_by::<Pod>(uid));
         pods.map(AsRef::as_ref).collect()
+    }
+
+    /// Returns whether a workload was stopped because it had exited, or has a pod that has exited.
+    pub fn has_exited_pods(&self, id: &ObjectId) -> bool {
+        let Some(Live::Found(meta)) = self.live.get(id) else {
+            return false;
+        };
+        meta.annotation(STOPPED) == Some(BY_EXIT) || self.pods(id).into_iter().any(has_exited)
     }
 
     pub fn live(&self, id: &ObjectId) -> Live {
