@@ -106,7 +106,9 @@ impl<'a> Episode<'a> {
     /// A successor that a rollback has removed does not cancel that exit.
     pub fn exit_of(&self, project: &Project, service: &Service) -> Option<&'a Container> {
         let name = service.name();
-        let mut last = self.last_container(|program| program.service == name)?;
+        let is_of_service =
+            |program: &Program| program.service == name && !self.is_declared_task(program);
+        let mut last = self.last_container(is_of_service)?;
 
         let keeps_image = self.status.kept.iter().any(|kept| kept.service == name);
         if !last.has_exited_by_itself() && !keeps_image {
@@ -114,10 +116,20 @@ impl<'a> Episode<'a> {
                 let is_declared =
                     program.image == service.image && has_settings(program, project, service);
                 let is_undone = self.phase_of(program.created.revision) == Some(Phase::RolledBack);
-                program.service == name && (is_declared || !is_undone)
+                is_of_service(program) && (is_declared || !is_undone)
             })?;
         }
         last.has_exited_by_itself().then_some(last)
+    }
+
+    /// Returns whether a program is a run of a task that a release has declared. Another release
+    /// can have a service of the same name, which starts and exits independently of that run.
+    pub fn is_declared_task(&self, program: &Program) -> bool {
+        let declares = |record: &Record| {
+            let service = record.project.service(program.role());
+            record.moment <= program.created && service.is_some_and(Service::is_task)
+        };
+        program.job.is_some() && self.records.iter().any(declares)
     }
 
     /// Returns whether a service of the running project has no pod because it has exited.

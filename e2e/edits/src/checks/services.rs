@@ -19,7 +19,9 @@ pub fn service_runs(episode: &Episode) -> Result<()> {
         if service.is_task() {
             continue;
         }
-        if let Some(program) = episode.pod(role) {
+        let mut pods = episode.pods.iter();
+        if let Some(program) = pods.find(|pod| pod.role() == role && !episode.is_declared_task(pod))
+        {
             ensure!(program.job.is_none(), "{role} is taken for a task");
             continue;
         }
