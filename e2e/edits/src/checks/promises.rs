@@ -76,13 +76,12 @@ pub fn only_announced_requests_fail(episode: &Episode) -> Result<()> {
                 || step.action.victim() == Some(role)
                 || starts_unprobed(step, role)
         };
-        let fallback = moment
-            .rollback_to
-            .and_then(|number| episode.numbered(number));
+        // A release that continues a rollback has no step for the pods that the rollback started.
+        let target = episode.numbered(moment.rollback_to.unwrap_or(moment.revision));
         let is_explained = episode
             .open_steps()
             .any(|step| step.moment < *moment && explains(step))
-            || fallback.is_some_and(|fallback| is_ready_early(fallback, role));
+            || target.is_some_and(|target| is_ready_early(target, role));
         ensure!(
             is_explained,
             "{role} is down, and the plan has no interruption for it"
