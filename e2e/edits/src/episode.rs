@@ -115,7 +115,7 @@ impl<'a> Episode<'a> {
             last = self.last_container(|program| {
                 let is_declared =
                     program.image == service.image && has_settings(program, project, service);
-                let is_undone = self.phase_of(program.created.revision) == Some(Phase::RolledBack);
+                let is_undone = self.is_undone(program.created.revision);
                 is_of_service(program) && (is_declared || !is_undone)
             })?;
         }
@@ -141,6 +141,14 @@ impl<'a> Episode<'a> {
             return false;
         };
         self.pod(role).is_none() && self.exit_of(project, service).is_some()
+    }
+
+    /// Returns whether a rollback has undone a revision, or the revision that superseded it.
+    fn is_undone(&self, mut revision: i64) -> bool {
+        while self.phase_of(revision) == Some(Phase::Superseded) {
+            revision += 1;
+        }
+        self.phase_of(revision) == Some(Phase::RolledBack)
     }
 
     /// Returns the phase of a revision that the App still lists.
