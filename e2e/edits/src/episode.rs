@@ -112,12 +112,17 @@ impl<'a> Episode<'a> {
 
         let keeps_image = self.status.kept.iter().any(|kept| kept.service == name);
         if !last.has_exited_by_itself() && !keeps_image {
+            let requested = self.rollout_began(last.program.created.revision)?;
             last = self.last_container(|program| {
                 let is_declared =
                     program.image == service.image && has_settings(program, project, service);
                 let is_undone = self.is_undone(program.created.revision);
                 is_of_service(program) && (is_declared || !is_undone)
             })?;
+            // A release that follows the exit starts the service, so the service must return.
+            if last.ended < Some(requested) {
+                return None;
+            }
         }
         last.has_exited_by_itself().then_some(last)
     }
@@ -141,6 +146,14 @@ impl<'a> Episode<'a> {
             return false;
         };
         self.pod(role).is_none() && self.exit_of(project, service).is_some()
+    }
+
+    /// Returns when a revision was asked for, or the first of the revisions that it superseded.
+    fn rollout_began(&self, mut revision: i64) -> Option<Moment> {
+        while self.phase_of(revision - 1) == Some(Phase::Superseded) {
+            revision -= 1;
+        }
+        Some(self.numbered(revision)?.moment)
     }
 
     /// Returns whether a rollback has undone a revision, or the revision that superseded it.

@@ -76,12 +76,20 @@ pub fn only_announced_requests_fail(episode: &Episode) -> Result<()> {
                 || step.action.victim() == Some(role)
                 || starts_unprobed(step, role)
         };
+        let fallback = moment
+            .rollback_to
+            .and_then(|number| episode.numbered(number));
         // A release that continues a rollback has no step for the pods that the rollback started.
-        let target = episode.numbered(moment.rollback_to.unwrap_or(moment.revision));
+        let never_answers = episode.numbered(moment.revision).is_some_and(|release| {
+            let service = release.project.service(role);
+            is_ready_early(release, role)
+                && service.is_some_and(|service| service.image.behavior == Behavior::Hangs)
+        });
         let is_explained = episode
             .open_steps()
             .any(|step| step.moment < *moment && explains(step))
-            || target.is_some_and(|target| is_ready_early(target, role));
+            || never_answers
+            || fallback.is_some_and(|fallback| is_ready_early(fallback, role));
         ensure!(
             is_explained,
             "{role} is down, and the plan has no interruption for it"
@@ -174,7 +182,9 @@ pub fn sound_release_succeeds(episode: &Episode) -> Result<()> {
                 || program.image.behavior == Behavior::Converts)
     });
     let waits_for_earlier_task = episode.says("--stop-jobs") && !release.stops_jobs;
-    let leaves_web_exited = episode.stays_exited(Role::Web) && !release.action.starts(Role::Web);
+    let leaves_web_exited = episode.stays_exited(Role::Web)
+        && !release.action.starts(Role::Web)
+        && episode.revision.reason.as_deref() == Some("GatewayErrors");
     if cannot_be_ready
         || leaves_web_exited
         || waits_for_earlier_task
