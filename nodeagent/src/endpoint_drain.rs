@@ -118,16 +118,18 @@ fn is_maintained(node: &KubeletContext, slice: &EndpointSlice) -> bool {
 
 /// Whether a slice lists the pod, and does not know yet that it terminates. `ready` is no evidence:
 /// the cached slice may be from the pod's start, while other nodes already route to the pod.
+/// Only mirrored slices, which never have `terminating`, withdraw a pod through `ready`.
 fn offers(slice: &EndpointSlice, pod: &Pod) -> bool {
     slice.endpoints.iter().flatten().any(|endpoint| {
         let uid = endpoint
             .target_ref
             .as_ref()
             .and_then(|target| target.uid.as_deref());
-        let is_withdrawn = endpoint
-            .conditions
-            .as_ref()
-            .is_some_and(|conditions| conditions.terminating == Some(true));
+        let is_withdrawn = endpoint.conditions.as_ref().is_some_and(|conditions| {
+            conditions
+                .terminating
+                .unwrap_or(conditions.ready == Some(false))
+        });
         uid == Some(pod.uid()) && !is_withdrawn
     })
 }
@@ -143,7 +145,7 @@ mod tests {
     fn only_a_terminating_endpoint_is_withdrawn() {
         let mut pod = Pod::default();
         pod.metadata.uid = Some("uid".into());
-        let slice = |ready: bool, terminating: bool| EndpointSlice {
+        let slice = |ready: bool, terminating: Option<bool>| EndpointSlice {
             endpoints: Some(vec![Endpoint {
                 target_ref: Some(ObjectReference {
                     uid: Some("uid".into()),
@@ -152,7 +154,7 @@ mod tests {
                 conditions: Some(EndpointConditions {
                     ready: Some(ready),
                     serving: None,
-                    terminating: Some(terminating),
+                    terminating,
                 }),
                 ..Endpoint::default()
             }]),
@@ -160,8 +162,9 @@ mod tests {
         };
 
         for ready in [false, true] {
-            assert!(offers(&slice(ready, false), &pod));
-            assert!(!offers(&slice(ready, true), &pod));
+            assert!(offers(&slice(ready, Some(false)), &pod));
+            assert!(!offers(&slice(ready, Some(true)), &pod));
+            assert_eq!(offers(&slice(ready, None), &pod), ready);
         }
     }
 }
