@@ -118,7 +118,7 @@ impl App {
             }
 
             // The newest entry may be of a revision that was superseded before it was applied. It
-            // is only the best estimate for a status that an earlier version of Orlop has written.
+            // is only the best estimate if the status has no digest, as for a terminating object.
             let mut entries = earlier.clone().filter(|entry| ObjectId::of(entry) == *id);
             let newest = entries.clone().next();
             let removed = status.removed.iter().find(|removed| removed.id == *id);
