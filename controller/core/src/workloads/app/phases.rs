@@ -5,7 +5,7 @@ use api_typed::app::{
     AppObjects, AppStatus, ObjectId, Phase, Revision, WorkloadKind, WorkloadState,
 };
 use api_typed::object::Object as _;
-use api_typed::pod::is_active;
+use api_typed::pod::{is_active, is_ready, node_name};
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -27,8 +27,8 @@ use crate::workloads::release_health::{
 const JOB_FAILED: &str = "JobFailed";
 /// Reason of a failure: a workload has missed its deadline.
 const NOT_READY: &str = "NotReady";
-/// Maximum time for which a rollback keeps what the failed revision has added. The pods of the
-/// rollback may need those resources.
+/// Maximum time for which a rollback keeps what the failed revision has added, while the pods of
+/// the rollback are missing or have no node. These pods may need the resources.
 const MAX_OVERLAP_SECONDS: i64 = 60;
 
 /// Input of the decision about the phase of an App.
@@ -148,7 +148,23 @@ impl Phases<'_> {
         let deadline = add_seconds(self.time(failed.failed_at.as_ref()), MAX_OVERLAP_SECONDS);
         !is_useless
             && !self.rollout.is_ready()
-            && (!self.rollout.protected.is_empty() || !plan.is_due(deadline, self.view.now))
+            && (!self.rollout.protected.is_empty()
+                || !plan.is_due(deadline, self.view.now)
+                || self.are_pods_starting())
+    }
+
+    /// Returns whether all pods of the target revision have a node, and some are not ready yet.
+    fn are_pods_starting(&self) -> bool {
+        let mut is_starting = false;
+        for workload in &self.rollout.workloads {
+            for pod in workload.readiness.pods.iter().filter(|pod| is_active(pod)) {
+                if node_name(pod).is_none() {
+                    return false;
+                }
+                is_starting |= !is_ready(pod);
+            }
+        }
+        is_starting
     }
 
     /// Converts a time of the status to the current clock.
