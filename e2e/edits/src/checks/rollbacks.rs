@@ -195,10 +195,13 @@ pub fn deadline_stops_no_conversion(episode: &Episode) -> Result<()> {
                 .project
                 .service(program.role())
                 .is_some_and(|service| {
-                    let earlier = episode
-                        .last_before(fallback.closed.unwrap_or(container.started), |other| {
-                            has_settings(other, &fallback.project, service)
-                        });
+                    let earlier = episode.last_before(
+                        fallback.closed.unwrap_or(container.started),
+                        |other| {
+                            Some(other.created.revision) <= fallback.revision
+                                && has_settings(other, &fallback.project, service)
+                        },
+                    );
                     let policies = policies(fallback, failed, program);
                     earlier.is_some_and(|earlier| {
                         policies
