@@ -7,6 +7,7 @@ use command_plan::Action::{Create, Delete, Update};
 use crate::episode::Episode;
 use crate::image::Role;
 use crate::programs::{Container, Moment, State};
+use crate::project::{Project, Storage};
 use crate::script::Action;
 
 /// After a deployment, the task has run on the volume in use. It ran once in this very deployment if
@@ -66,7 +67,7 @@ fn first_request(episode: &Episode) -> Moment {
             break;
         };
         if episode.phase_of(number) != Some(Phase::Superseded)
-            || earlier.project != episode.release.project
+            || with_default_order(&earlier.project) != with_default_order(&episode.release.project)
             || matches!(earlier.action, Action::Undo)
         {
             break;
@@ -74,6 +75,16 @@ fn first_request(episode: &Episode) -> Moment {
         requested = earlier.moment;
     }
     requested
+}
+
+/// Returns a project in which each service without a volume declares `start-first`. That is the
+/// default of such a service (rule 3), so declaring it changes nothing.
+fn with_default_order(project: &Project) -> Project {
+    let mut project = project.clone();
+    for service in project.services.values_mut() {
+        service.starts_first |= service.storage == Storage::None;
+    }
+    project
 }
 
 /// Neither an automatic rollback nor an undo begins a run.
