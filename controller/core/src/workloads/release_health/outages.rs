@@ -68,7 +68,7 @@ pub(super) struct NodeRecord {
     unreachable: Option<Range<MonotonicTime>>,
 }
 
-/// What is known about the rises of errors at the routes of one release.
+/// Record of the rises in failed requests at the routes of one release.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Rise {
     /// When the present rise was first seen.
