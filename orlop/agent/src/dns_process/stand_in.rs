@@ -90,7 +90,7 @@ async fn serve(launch: &Launch, resolver: &Resolver) -> io::Result<()> {
     debug!(%error, "the agent has exited");
     let server = server.or_else(|| resolver.start_server());
 
-    // Whoever reads the log of the agent may wait for its end.
+    // Close the agent's stderr, because a supervisor that reads the log waits for end of file.
     config::logging::flush();
     nix::unistd::dup2_stderr(File::options().write(true).open("/dev/null")?)?;
 
