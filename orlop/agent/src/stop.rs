@@ -38,6 +38,8 @@ pub enum StopRequests {
     Signals {
         /// SIGINT and SIGTERM.
         signals: TerminationSignals,
+        /// Whether the first signal has arrived.
+        is_signalled: bool,
         /// Other reason to stop, such as a new address of the host.
         other: BoxFuture<'static, StopMode>,
     },
@@ -52,6 +54,7 @@ impl StopRequests {
     pub fn from_signals(other: BoxFuture<'static, StopMode>) -> std::io::Result<StopRequests> {
         Ok(StopRequests::Signals {
             signals: TerminationSignals::new()?,
+            is_signalled: false,
             other,
         })
     }
@@ -73,7 +76,12 @@ impl StopRequests {
 
     /// Adds a reason to restart. The agents of `orlop up` ignore it.
     pub(crate) fn or_restart(self, reason: BoxFuture<'static, ()>) -> StopRequests {
-        let StopRequests::Signals { signals, other } = self else {
+        let StopRequests::Signals {
+            signals,
+            is_signalled,
+            other,
+        } = self
+        else {
             return self;
         };
         let other = Box::pin(async move {
@@ -82,18 +90,30 @@ impl StopRequests {
                 () = reason => StopMode::Restart,
             }
         });
-        StopRequests::Signals { signals, other }
+        StopRequests::Signals {
+            signals,
+            is_signalled,
+            other,
+        }
     }
 
-    /// Waits until this process is told to stop.
+    /// Waits until this process is told to stop. If the future is dropped, no request is lost: the
+    /// agent waits anew after each step of its start.
     pub async fn stop(&mut self) -> StopMode {
         match self {
-            StopRequests::Signals { signals, other } => {
-                tokio::select! {
-                    biased;
-                    () = signals.recv() => {}
-                    mode = other => return mode,
+            StopRequests::Signals {
+                signals,
+                is_signalled,
+                other,
+            } => {
+                if !*is_signalled {
+                    tokio::select! {
+                        biased;
+                        () = signals.recv() => *is_signalled = true,
+                        mode = other => return mode,
+                    }
                 }
+
                 if is_host_shutting_down().await {
                     StopMode::StopContainers(NodeStopReason::HostShutdown)
                 } else {
@@ -160,5 +180,22 @@ async fn is_host_shutting_down() -> bool {
         Ok(Ok(output)) => output.stdout.trim_ascii() == b"stopping",
         // The host has no systemd.
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sys::signal::{Signal, raise};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn signal_outlives_the_wait_that_has_received_it() {
+        let mut requests = StopRequests::from_signals(Box::pin(std::future::pending())).unwrap();
+        raise(Signal::SIGTERM).unwrap();
+        requests.stop().await;
+
+        let again = tokio::time::timeout(SYSTEMD_TIMEOUT * 6, requests.stop()).await;
+        assert_eq!(again, Ok(StopMode::KeepContainers));
     }
 }

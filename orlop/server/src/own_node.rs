@@ -192,7 +192,11 @@ async fn supervise(
         never = keep_running(agent, process), if has_identity => match never {},
         identity = new_identity(agent, client) => identity,
     };
-    stop_agent(agent, process, &CancellationToken::new()).await;
+
+    // The pods keep running, so the agent does not get their grace period.
+    let killing = CancellationToken::new();
+    killing.cancel();
+    stop_agent(agent, process, &killing).await;
     if let Err(error) = agent.save_identity(identity) {
         error!(
             "cannot save the identity of this server's node: {error:#}; restart the server to try again"
