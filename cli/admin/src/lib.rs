@@ -14,6 +14,7 @@ pub mod login;
 mod login_records;
 pub mod member;
 pub mod node;
+mod open_port;
 pub mod plan;
 pub mod plan_output;
 mod restored_cluster;

@@ -1,5 +1,6 @@
 //! `orlop why`: asks the server why something does not work, and prints its answer (docs/guides/why.md).
 
+mod closed_ports;
 pub mod fix;
 
 use std::time::Duration;
@@ -66,7 +67,7 @@ async fn explain(arguments: &WhyArgs) -> Result<()> {
         to: arguments.to.clone().unwrap_or_default(),
         ..Question::default()
     };
-    let answer = match ask(&session.client, &question).await {
+    let mut answer = match ask(&session.client, &question).await {
         Err(error) if error.is_not_found() => {
             return message("the server has no explanations: it is not Orlop, or needs an upgrade");
         }
@@ -77,6 +78,8 @@ async fn explain(arguments: &WhyArgs) -> Result<()> {
         print(&answer)?;
         return fix::run(&session.client, &question, &answer, arguments).await;
     }
+
+    closed_ports::add_notices(&session.client, &mut answer).await;
     let printed = match arguments.output {
         Some(_) => write_json(&json!(answer), &mut std::io::stdout().lock()),
         None => print(&answer),

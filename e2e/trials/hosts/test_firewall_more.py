@@ -36,10 +36,6 @@ def test_kubelet_port(labs: Labs) -> None:
     assert lab["a"].answers(url, in_pod=True) or "firewall" in status(lab)
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="Nothing checks whether the firewall of a host admits the ports of its gateway.",
-)
 def test_ingress(labs: Labs) -> None:
     """Each address of an Ingress answers, or Orlop says that the host's firewall drops port 80."""
     lab = labs.internet("a=public b=public laptop=home", with_orlop=True)
@@ -54,3 +50,5 @@ def test_ingress(labs: Labs) -> None:
         for attempt in eventually(30, interval=3):
             with attempt:
                 assert "firewall" in status(lab) + why(lab, "ingress/web")
+
+    assert lab["a"].public_address not in why(lab, "ingress/web")

@@ -1,21 +1,18 @@
 //! How clients reach a host: its public address, and the ports that a program or a firewall takes away.
 
-use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use futures::future::join_all;
 use kubectl::report;
 use overlay::is_public;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::lookup_host;
 
 use super::add_plan::Plan;
 use super::host::{HostFacts, Role};
+use crate::open_port::is_open;
 
 /// Ports of Ingresses.
 const WEB_PORTS: [u16; 2] = [80, 443];
-/// Time after which a connection counts as dropped by a firewall.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Warns about ports that are in use or closed. The host can be a node all the same, as one behind NAT can.
 pub async fn warn_about_ports(address: &str, facts: &HostFacts, plan: &Plan) {
@@ -39,13 +36,6 @@ pub async fn warn_about_ports(address: &str, facts: &HostFacts, plan: &Plan) {
             "warning: a firewall or NAT closes TCP port {port} of {address}; open it {purpose}"
         );
     }
-}
-
-/// Whether packets from this machine get to a TCP port. Nothing has to listen there: the host then refuses the connection.
-async fn is_open(address: &str, port: u16) -> bool {
-    let answer = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port))).await;
-    answer
-        .is_ok_and(|result| !result.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable))
 }
 
 /// Returns the value of `--node-external-ip` for a host that clients reach at `address`, if it
