@@ -524,6 +524,8 @@ async fn pause_process(fixture: &mut RuntimeFixture) -> Outcome {
     let mut config = fixture.container(&["sleep"]);
     pod.share_process_namespace = true;
     config.security.capabilities_add = vec!["SYS_PTRACE".to_owned()];
+    // The default profile would deny all access, but many hosts have no AppArmor.
+    config.security.app_armor_unconfined = true;
     let (_, id) = start(node, pod, config).await?;
     check_equal(
         "access to it",

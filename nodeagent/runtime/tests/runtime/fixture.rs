@@ -153,6 +153,11 @@ impl RuntimeFixture {
         let network = local_network::up(&config)
             .await
             .map_err(|error| error.to_string())?;
+        // Docker, for example, makes a host drop forwarded packets. No API server uses the port.
+        local_network::firewall_exceptions(&network, 6443)
+            .restore()
+            .await;
+
         let mut fixture = RuntimeFixture {
             dir,
             network,
