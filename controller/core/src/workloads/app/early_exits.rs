@@ -169,7 +169,9 @@ fn start_period(workload: &Workload) -> Option<i64> {
 pub(super) fn restarts(view: &View, all: &[Progress], plan: &mut Plan) -> Vec<PlannedWrite> {
     let mut deletions = Vec::new();
     for progress in all {
-        if !progress.is_changed() || progress.workload.kind == WorkloadKind::Job {
+        // The deadline also applies to an unchanged workload, unless it was already unhealthy.
+        let is_awaited = progress.is_changed() || !progress.status.was_unhealthy;
+        if !is_awaited || progress.workload.kind == WorkloadKind::Job {
             continue;
         }
 
