@@ -98,7 +98,7 @@ impl StopRequests {
     }
 
     /// Waits until this process is told to stop. If the future is dropped, no request is lost: the
-    /// agent waits anew after each step of its start.
+    /// agent waits again after each step of its start.
     pub async fn stop(&mut self) -> StopMode {
         match self {
             StopRequests::Signals {
