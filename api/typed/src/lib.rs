@@ -52,4 +52,5 @@ pub mod snapshot;
 pub mod storage;
 pub mod time;
 pub mod traefik;
+pub mod volume_integrity;
 pub mod volume_transfer;

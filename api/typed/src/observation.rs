@@ -9,6 +9,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::volume_integrity::CheckProgress;
+
 /// Path at which an agent answers a [`NodeQuery`], which is the query string as JSON.
 pub const AGENT_PATH: &str = "/observations";
 /// Method of these requests. `nodes/proxy` must not forward it: that permission gives no access to the data of pods.
@@ -172,6 +174,9 @@ pub struct ReplicaProgress {
     pub remaining_bytes: u64,
     /// Time for which the replica has been behind or incomplete without any progress, as far as the primary's agent has seen.
     pub stalled_seconds: u64,
+    /// Progress of the full check, while the primary runs one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<CheckProgress>,
 }
 
 /// File system that is nearly full, or will be full within a day.

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::is_node_ready;
 use crate::object::Object;
+use crate::volume_integrity::{Integrity, Requests};
 
 /// Annotation of a claim: a [`Replicate`].
 pub const REPLICATE: &str = "orlop.dev/replicate";
@@ -115,6 +116,8 @@ pub struct Record {
     pub is_standby: bool,
     /// How the primary gets the volume. `None` once it has it.
     pub takeover: Option<Takeover>,
+    /// [`MoveRequest::return_to`] of the takeover in progress.
+    pub return_to: Option<Timestamp>,
     /// Why there is no replica, or why the pods could not follow a failover.
     pub obstacle: Option<Obstacle>,
     /// Claim without a replica on the primary that a pod of the volume also needs, so that a failover would not help.
@@ -172,6 +175,11 @@ pub struct MoveRequest {
     /// another node has become the primary since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandon: Option<String>,
+    /// Time since which the user has agreed to lose all writes. Each replica of the group first
+    /// returns to its [earlier state](crate::volume_integrity), unless that state is older. It only
+    /// applies together with `abandon`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub return_to: Option<Timestamp>,
 }
 
 /// What a node must know about a volume whose [`Record`] names it.
@@ -188,6 +196,24 @@ pub struct Assignment {
     pub images: BTreeSet<String>,
     /// Maximum size of the volume's file. The node of the replica refuses a larger one.
     pub max_bytes: u64,
+    /// Requests of users that are not answered yet.
+    #[serde(skip_serializing_if = "Requests::is_empty")]
+    pub requests: Requests,
+    /// Claim that gets the events about damage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<ClaimReference>,
+}
+
+/// Identity of the claim of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClaimReference {
+    /// Namespace of the claim.
+    pub namespace: String,
+    /// Name of the claim.
+    pub name: String,
+    /// UID of the claim.
+    pub uid: String,
 }
 
 /// State of a volume on a node. The node writes it only when it changes.
@@ -207,6 +233,8 @@ pub struct Report {
     pub problem: Option<Problem>,
     /// Time of the last cut of the replica that the node has promoted in this epoch, by its own clock.
     pub promoted_cut: Option<Timestamp>,
+    /// What the node knows about damage. `None` if its release does not check volumes.
+    pub integrity: Option<Integrity>,
 }
 
 /// File of a volume on a node. Files that are kept for the user do not count.
@@ -377,7 +405,13 @@ impl Record {
 
     /// Returns whether a volume can move from its source to its target at once, without losing a write.
     pub fn can_switch_over(&self, source: &Node, target: &Node, volume: &str) -> bool {
+        let is_target_damaged = [source, target]
+            .into_iter()
+            .filter_map(|node| self.report(node, volume)?.integrity)
+            .any(|integrity| integrity.is_damaged(target.name()));
+
         is_node_ready(source)
+            && !is_target_damaged
             && self
                 .report(source, volume)
                 .is_some_and(|report| report.file == File::Volume && report.is_current)
@@ -420,6 +454,7 @@ impl MoveRequest {
             .then(|| Self {
                 to: replica.name().to_owned(),
                 abandon: Some(lost.to_owned()),
+                return_to: None,
             })
     }
 

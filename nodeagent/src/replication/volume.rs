@@ -179,6 +179,7 @@ impl Volume {
             lag_seconds: state.lag(now).map(|lag| lag.as_secs()),
             remaining_bytes: self.source.remaining_bytes(),
             stalled_seconds: failing_for.map_or(0, |time| time.as_secs()),
+            check: None,
         }
     }
 
