@@ -19,6 +19,7 @@ use api::component::condition;
 use api::json::fields::{items, text};
 use api::registry::ResourceRegistry;
 use api_typed::replication::{self, MOVE_REQUEST, REPORT_PREFIX, Record};
+use api_typed::volume_integrity::RESUME_REQUEST;
 use jiff::Timestamp;
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -231,6 +232,7 @@ fn stop_takeovers(volume: &mut Value) {
         return;
     };
     annotations.remove(MOVE_REQUEST);
+    annotations.remove(RESUME_REQUEST);
     if let Some(value) = annotations.get_mut(replication::RECORD)
         && let Ok(record) = serde_json::from_str::<Record>(text(value))
     {

@@ -21,6 +21,7 @@ mod assignments;
 mod group;
 mod nodes;
 mod placement;
+mod requests;
 mod takeover;
 #[cfg(test)]
 mod tests;

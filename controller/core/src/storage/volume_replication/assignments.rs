@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_typed::load_balancer::internal_ips;
 use api_typed::local_volume::encode;
 use api_typed::object::Object as _;
-use api_typed::replication::{ASSIGNMENT_PREFIX, Assignment, File, REPORT_PREFIX, Record, Report};
+use api_typed::replication::{
+    ASSIGNMENT_PREFIX, Assignment, ClaimReference, File, REPORT_PREFIX, Record, Report,
+};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde_json::{Map, Value, json};
 
@@ -16,6 +18,7 @@ use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, PlannedWrite, merge_patch_at_revision,
 };
 use crate::framework::write::ObjectRef;
+use crate::storage::binding::claim_of;
 
 /// Maximum number of images in an assignment.
 const MAX_IMAGES: usize = 6;
@@ -221,6 +224,12 @@ fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> As
             BTreeSet::new()
         },
         max_bytes: volume.max_bytes(nodes),
+        requests: volume.pending_requests(nodes),
+        claim: claim_of(&nodes.cache, volume.object).map(|claim| ClaimReference {
+            namespace: claim.key().namespace.to_string(),
+            name: claim.name().to_owned(),
+            uid: claim.uid().to_owned(),
+        }),
     }
 }
 

@@ -113,7 +113,7 @@ impl Fixture {
                 fence,
                 is_current: true,
                 promoted_cut,
-                problem: None,
+                ..Report::default()
             };
             let key = format!("{REPORT_PREFIX}{volume}");
             self.cluster.patch(

@@ -9,6 +9,7 @@ use api_typed::replication::{
 };
 use api_typed::shared_volume::is_shared;
 use api_typed::storage;
+use api_typed::volume_integrity::{CHECK_REQUEST, RESUME_REQUEST};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
@@ -248,12 +249,28 @@ impl<'a> Volume<'a> {
         } else {
             None
         };
-        if record.as_str() == self.object.annotation(RECORD) && request == next_request {
+        let pending = self.pending_requests(nodes);
+        let mut ended_requests = Vec::new();
+        for (key, number) in [
+            (CHECK_REQUEST, pending.check),
+            (RESUME_REQUEST, pending.resume),
+        ] {
+            if number.is_none() && self.object.annotation(key).is_some() {
+                ended_requests.push(key);
+            }
+        }
+        if record.as_str() == self.object.annotation(RECORD)
+            && request == next_request
+            && ended_requests.is_empty()
+        {
             return None;
         }
 
         let mut body =
             json!({"metadata": {"annotations": {RECORD: record, MOVE_REQUEST: next_request}}});
+        for key in ended_requests {
+            body["metadata"]["annotations"][key] = Value::Null;
+        }
         if node_of(self.object) != Some(self.record.primary.as_str()) {
             set_node(&mut body["spec"], nodes.get(&self.record.primary)?);
         }
