@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
 use crate::node::is_node_ready;
 use crate::object::Object as _;
-use crate::replication::{File, MoveRequest, Obstacle, Record, Report};
+use crate::replication::{MoveRequest, Obstacle, Record, Report};
 use crate::storage;
 
 /// Reason of [`Progress::Waiting`] that each move has for a moment.
@@ -65,11 +65,11 @@ impl<'a> Replicated<'a> {
             .then(|| node.name())
     }
 
-    /// Returns whether the node that has the volume is ready, and does not lack its file.
+    /// Returns whether the node that has the volume is ready, and can use its file.
     pub fn has_source(&self) -> bool {
         let node = self.ready_node(self.record.source());
         node.is_some_and(|node| {
-            Report::of(node, self.volume.name()).is_none_or(|report| report.file == File::Volume)
+            Report::of(node, self.volume.name()).is_none_or(|report| report.has_usable_volume())
         })
     }
 

@@ -116,6 +116,10 @@ pub struct Record {
     pub is_standby: bool,
     /// How the primary gets the volume. `None` once it has it.
     pub takeover: Option<Takeover>,
+    /// Whether the new primary of a [`Takeover::Failover`] grants no further lease. The previous
+    /// primary answers with [`Report::has_returned_lease`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_lease_revoked: bool,
     /// [`MoveRequest::return_to`] of the takeover in progress.
     pub return_to: Option<Timestamp>,
     /// Why there is no replica, or why the pods could not follow a failover.
@@ -135,7 +139,8 @@ pub enum Takeover {
     Released,
     /// It uses its replica when the last lease that it has granted has ended.
     Failover,
-    /// It uses its replica at once. The previous primary had made no promise.
+    /// It uses its replica at once. The previous primary had made no promise, or has returned its
+    /// lease.
     Forced,
 }
 
@@ -163,6 +168,39 @@ pub struct Failover {
     /// Time from which writes may be missing. `None` until the new primary has reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_since: Option<Timestamp>,
+    /// Set if the previous primary has handed the volume over. Otherwise that node was lost, or a
+    /// user has asked for the takeover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
+}
+
+/// Automatic failover away from a primary that could not use a volume of the group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    /// What the primary has reported.
+    pub cause: Unusable,
+    /// Start of the failover, by the clock of the controller.
+    pub time: Timestamp,
+}
+
+/// Reason why a primary cannot use its volume: `docs/adr/102-unusable-volumes.md`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unusable {
+    /// Part that has failed.
+    pub fault: Fault,
+    /// Clause about the volume, such as "its file is missing".
+    pub message: String,
+}
+
+/// Part whose failure makes a volume [`Unusable`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fault {
+    /// The host's disk returns errors or is read-only, or the file is missing or truncated.
+    Disk,
+    /// The file system inside the volume has stopped, or does not mount. The replica can have the
+    /// same fault.
+    #[serde(other)]
+    FileSystem,
 }
 
 /// Request of a user to move a replicated volume. The controller removes it when it is done.
@@ -229,6 +267,11 @@ pub struct Report {
     pub is_current: bool,
     /// Promise of the primary.
     pub fence: Fence,
+    /// Whether the node has seen [`Record::is_lease_revoked`], and has isolated its pods.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_returned_lease: bool,
+    /// Why the node that should send the cuts cannot use the volume.
+    pub unusable: Option<Unusable>,
     /// Why the node cannot do its part.
     pub problem: Option<Problem>,
     /// Time of the last cut of the replica that the node has promoted in this epoch, by its own clock.
@@ -492,6 +535,12 @@ impl Report {
     pub fn of(node: &Node, volume: &str) -> Option<Self> {
         // Error ignored: an invalid report confirms nothing, like a missing one.
         serde_json::from_str(node.annotation(&format!("{REPORT_PREFIX}{volume}"))?).ok()
+    }
+
+    /// Returns whether the node has the file that pods mount, and knows of no fault that keeps them
+    /// from using it.
+    pub fn has_usable_volume(&self) -> bool {
+        self.file == File::Volume && self.unusable.is_none()
     }
 
     /// Returns the problem, if it keeps the volume from being copied.

@@ -18,6 +18,7 @@
 //!   to fence itself.
 
 mod assignments;
+mod failover;
 mod group;
 mod nodes;
 mod placement;
@@ -143,7 +144,7 @@ impl Controller for VolumeReplicationController {
             }
         }
         for mut group in group::groups(replicated) {
-            group.advance(&mut nodes);
+            group.advance(&mut nodes, cx.now);
             volumes.append(&mut group.volumes);
         }
         *timers = std::mem::take(&mut nodes.timers);

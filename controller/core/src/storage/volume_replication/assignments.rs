@@ -196,7 +196,9 @@ fn must_keep_replica(
     let is_safe = nodes.is_ready(name)
         && !(is_complete && copying.contains(record.group.as_str()))
         && nodes.is_ready(&record.primary)
-        && volume.file(nodes, &record.primary) != Some(File::Missing);
+        && volume
+            .report(nodes, &record.primary)
+            .is_none_or(|report| report.file != File::Missing && report.unusable.is_none());
     record.former.contains(name) && has_replica && !is_safe && !volume.is_ending(nodes)
 }
 

@@ -14,9 +14,11 @@ use api::component::disruption::DISRUPTION_TARGET;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
-use api_typed::replication::{FAILOVER_DELAY, Fence, File, Obstacle, Takeover};
+use api_typed::replication::{Fence, File, Obstacle, Takeover};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
+use super::failover::recall_lease;
 use super::group::Group;
 use super::nodes::Nodes;
 use super::transition::{observe_fence, set_primary};
@@ -39,7 +41,7 @@ fn precedence(takeover: Option<Takeover>) -> u8 {
 
 impl Group<'_> {
     /// Takes the next step with the records of all volumes.
-    pub fn advance(&mut self, nodes: &mut Nodes) {
+    pub fn advance(&mut self, nodes: &mut Nodes, now: Timestamp) {
         // A new group name must be stored first: after a crash, only that name tells which volumes
         // must follow a takeover.
         let is_renamed = |volume: &Volume| {
@@ -62,8 +64,8 @@ impl Group<'_> {
         {
             return self.continue_takeover(nodes);
         }
-        if let Some(standby) = self.due_standby(nodes) {
-            return self.take_over(&standby, Takeover::Failover);
+        if self.fail_over_if_due(nodes, now) {
+            return;
         }
 
         self.place_replica(nodes);
@@ -133,7 +135,7 @@ impl Group<'_> {
 
     /// Returns whether a node is ready and has the data of every volume: one of these `files` as
     /// the primary or replica, or else a previous replica.
-    fn has_files(&self, nodes: &Nodes, node: &str, files: &[File]) -> bool {
+    pub fn has_files(&self, nodes: &Nodes, node: &str, files: &[File]) -> bool {
         nodes.is_ready(node)
             && self.volumes.iter().all(|volume| {
                 let has_role =
@@ -211,6 +213,9 @@ impl Group<'_> {
         let record = self.record().clone();
         let target = record.primary.as_str();
         if record.takeover != Some(Takeover::Switchover) {
+            for volume in &mut self.volumes {
+                recall_lease(volume, nodes);
+            }
             if self
                 .volumes
                 .iter()
@@ -254,19 +259,6 @@ impl Group<'_> {
             ));
             self.take_over(source, Takeover::Released);
         }
-    }
-
-    /// Returns the standby, if it must take over now.
-    fn due_standby(&self, nodes: &mut Nodes) -> Option<String> {
-        let record = self.record();
-        let replica = record.replica.as_ref()?;
-        let is_due = self
-            .volumes
-            .iter()
-            .all(|volume| volume.record.is_standby && volume.wants_automatic)
-            && nodes.is_lost_for(&record.primary, FAILOVER_DELAY)
-            && self.has_files(nodes, replica, &[File::Replica]);
-        if is_due { Some(replica.clone()) } else { None }
     }
 
     /// Returns the node of the replica, if a user or a drain moves the volumes there, and nothing
@@ -322,6 +314,7 @@ fn end_takeover(volume: &mut Volume, nodes: &Nodes) {
     let promoted_cut = volume
         .report(nodes, &volume.record.primary)
         .and_then(|report| report.promoted_cut);
+    volume.record.is_lease_revoked = false;
     let has_lost_writes = matches!(
         volume.record.takeover.take(),
         Some(Takeover::Failover | Takeover::Forced)

@@ -7,6 +7,7 @@ use api_typed::replication::{Failover, Fence, Record, Takeover};
 pub(super) fn next_epoch(record: &mut Record) {
     record.epoch = record.epoch.saturating_add(1);
     record.is_standby = false;
+    record.is_lease_revoked = false;
 }
 
 /// Moves the replica to another node, or drops it.
@@ -46,6 +47,7 @@ pub(super) fn set_primary(record: &mut Record, node: &str, takeover: Option<Take
             record.last_failover = Some(Failover {
                 from: source,
                 lost_since: None,
+                handover: None,
             });
         }
         None => {

@@ -125,7 +125,10 @@ impl<'a> Volume<'a> {
         former.retain(|name| {
             nodes.get(name).is_some() && object.annotation(MOVING_FROM) != Some(name.as_str())
         });
-        former.retain(|name| volume.file(nodes, name) != Some(File::Missing));
+        // During a failover, a node that has lost its file can still return its lease.
+        if volume.record.takeover != Some(Takeover::Failover) {
+            former.retain(|name| volume.file(nodes, name) != Some(File::Missing));
+        }
         volume.record.former = former;
 
         // A record from a backup is older than what its nodes know, so continue after their epoch.
@@ -190,7 +193,9 @@ impl<'a> Volume<'a> {
         let primary = &self.record.primary;
         self.record.takeover.is_none()
             && nodes.is_ready(primary)
-            && self.file(nodes, primary) == Some(File::Volume)
+            && self
+                .report(nodes, primary)
+                .is_some_and(|report| report.has_usable_volume())
     }
 
     /// Removes the request of the user, and says why.
@@ -311,10 +316,16 @@ impl<'a> Volume<'a> {
                     Some(time) => format!("{time:.0}"),
                     None => "the last copy".to_owned(),
                 };
-                let message = format!(
+                let mut message = format!(
                     "{}; writes since {since} may be missing",
                     moved(&failover.from)
                 );
+                if let Some(handover) = &failover.handover {
+                    message = format!(
+                        "{message}. Node {} could not use a volume: {}",
+                        failover.from, handover.cause.message
+                    );
+                }
                 Some(EventInfo::warning(claim, "FailedOver", message))
             }
             _ => None,
