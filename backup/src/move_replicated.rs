@@ -113,7 +113,6 @@ pub fn check_replica_moves(
             MoveRequest {
                 to: to.to_owned(),
                 abandon,
-                return_to: None,
             },
             lags,
         );
@@ -183,7 +182,6 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
         let request = MoveRequest {
             to: to.to_owned(),
             abandon: Some(lost.to_owned()),
-            return_to: None,
         };
         moves.add(state, request, lags);
         let pods_restart = cluster
@@ -251,7 +249,6 @@ pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Re
                 MoveRequest {
                     to: to.to_owned(),
                     abandon: None,
-                    return_to: None,
                 },
                 &Lags::new(),
             );
@@ -535,7 +532,6 @@ impl ReplicaMoves {
         let request = MoveRequest {
             to: record.primary.clone(),
             abandon: None,
-            return_to: None,
         };
         self.add(state, request, lags);
     }

@@ -120,8 +120,6 @@ pub struct Record {
     /// primary answers with [`Report::has_returned_lease`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_lease_revoked: bool,
-    /// [`MoveRequest::return_to`] of the takeover in progress.
-    pub return_to: Option<Timestamp>,
     /// Why there is no replica, or why the pods could not follow a failover.
     pub obstacle: Option<Obstacle>,
     /// Claim without a replica on the primary that a pod of the volume also needs, so that a failover would not help.
@@ -213,11 +211,6 @@ pub struct MoveRequest {
     /// another node has become the primary since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandon: Option<String>,
-    /// Time since which the user has agreed to lose all writes. Each replica of the group first
-    /// returns to its [earlier state](crate::volume_integrity), unless that state is older. It only
-    /// applies together with `abandon`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub return_to: Option<Timestamp>,
 }
 
 /// What a node must know about a volume whose [`Record`] names it.
@@ -497,7 +490,6 @@ impl MoveRequest {
             .then(|| Self {
                 to: replica.name().to_owned(),
                 abandon: Some(lost.to_owned()),
-                return_to: None,
             })
     }
 

@@ -5,12 +5,12 @@
 //!   stored checksums tell which copy is right. The primary runs it.
 //! - A *resynchronisation* makes the replica equal to a primary whose writes are unknown, as after
 //!   a crash. It cannot tell a write from damage, so the node of the replica keeps what it
-//!   overwrites: the *earlier state*.
+//!   overwrites: an *earlier state*.
 //! - A replication is *halted* while going on could destroy the last good copy. A user ends that by
 //!   choosing a copy: the replica with a move request, or the primary with [`RESUME_REQUEST`].
 //!
 //! A request is a number in an annotation of the PersistentVolume. The controller copies it to the
-//! assignments, and removes it when the nodes have reported a number that is at least as high, or
+//! assignments, and removes it when the primary has reported a number that is at least as high, or
 //! when the primary changes.
 
 use std::time::Duration;
@@ -22,10 +22,9 @@ use serde::{Deserialize, Serialize};
 use crate::object::Object as _;
 
 /// Annotation of a PersistentVolume that asks for a full check now, without the usual rate limit.
-/// The primary answers it.
 pub const CHECK_REQUEST: &str = "local.orlop.dev/check-request";
 /// Annotation of a PersistentVolume by which a user declares the primary's data good, so that it
-/// may overwrite the replica and the earlier state. Both nodes answer it.
+/// may overwrite the replica.
 pub const RESUME_REQUEST: &str = "local.orlop.dev/resume-request";
 
 /// Time from the end of a full check to the start of the next check.
@@ -61,8 +60,9 @@ pub struct Integrity {
     /// Damage that the node has found, with at most one entry for each copy and outcome.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damage: Vec<Damage>,
-    /// State to which the replica can return. Only the node of the replica sets it.
-    pub earlier_state: Option<EarlierState>,
+    /// States to which the volume can return, oldest first. Only the node of the replica sets them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier_states: Vec<EarlierState>,
     /// Why the replication is halted. Only the primary sets it, together with a problem whose
     /// message has the details.
     pub halt: Option<Halt>,
@@ -81,12 +81,19 @@ pub struct Damage {
     pub bytes: u64,
     /// Whether the blocks were replaced with the blocks of the other copy.
     pub is_repaired: bool,
+    /// Whether the copy already had the damage when it was promoted, so that its next replica has
+    /// the damage too. Only the file of the previous primary or a backup can help.
+    pub is_inherited: bool,
 }
 
 /// State that a replica had before a resynchronisation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EarlierState {
+    /// Number by which `orlop volume recover` knows the state.
+    pub number: u64,
+    /// Time at which the node deletes the state at the latest.
+    pub expires: Timestamp,
     /// Time of its cut. A return to the state loses the writes since then.
     pub time: Timestamp,
     /// Disk space that it takes, rounded up to a power of two so that the report rarely changes.
@@ -98,8 +105,10 @@ pub struct EarlierState {
 pub enum Halt {
     /// A resynchronisation would overwrite more than the node of the replica can keep.
     TooManyDifferences,
-    /// The primary's copy does not mount, its file system has errors, or it has other damage that
-    /// cannot be repaired in place.
+    /// The primary's file system had errors during an earlier mount, or its file has shrunk.
+    PrimarySuspect,
+    /// The primary's copy does not mount, is truncated, or has file system errors now.
+    /// [`RESUME_REQUEST`] does not end this halt.
     PrimaryDamaged,
     /// A reason that only a later release knows.
     #[serde(other)]
@@ -117,7 +126,7 @@ pub struct CheckProgress {
 }
 
 /// Returns the number for a new request, given the numbers of the same kind that are `pending` on
-/// the volume and that its nodes have `answered`. The time keeps the numbers rising when a report
+/// the volume and that its primary has `answered`. The time keeps the numbers rising when a report
 /// is missing.
 pub fn next_request(pending: Option<u64>, answered: Option<u64>, now: Timestamp) -> u64 {
     let highest = pending.max(answered).unwrap_or(0);

@@ -409,7 +409,6 @@ impl Scenario {
         let request = MoveRequest {
             to: to.to_owned(),
             abandon: abandon.map(str::to_owned),
-            return_to: None,
         };
         let body = json!({"metadata": {"annotations": {MOVE_REQUEST: encode(&request)}}});
         let name = self.volumes[self.sim.index(self.volumes.len())].name;

@@ -89,8 +89,7 @@ impl Group<'_> {
         }
     }
 
-    /// Makes `node` the primary of all volumes.
-    pub fn take_over(&mut self, node: &str, takeover: Takeover) {
+    pub(super) fn take_over(&mut self, node: &str, takeover: Takeover) {
         for volume in &mut self.volumes {
             set_primary(&mut volume.record, node, Some(takeover));
         }
@@ -126,7 +125,6 @@ impl Group<'_> {
                 && (is_given_back || precedence(record.takeover) < precedence(leading.takeover))
             {
                 set_primary(record, &leading.primary, leading.takeover);
-                record.return_to = leading.return_to;
                 is_interrupted = true;
             }
         }
@@ -196,8 +194,6 @@ impl Group<'_> {
                 "that node is not ready, or has no complete replica of each volume that its pods \
                  use",
             );
-        } else if let Some(oldest) = request.return_to {
-            self.return_to_earlier_state(nodes, to, oldest);
         } else if is_switchover && to == record.source() {
             self.take_over(to, Takeover::Released);
         } else if self.volumes.iter().any(|volume| volume.record.is_standby) {
@@ -322,7 +318,6 @@ fn end_takeover(volume: &mut Volume, nodes: &Nodes) {
     if has_lost_writes && let Some(failover) = &mut volume.record.last_failover {
         failover.lost_since = promoted_cut;
     }
-    volume.record.return_to = None;
 
     volume
         .request

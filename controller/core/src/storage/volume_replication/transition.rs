@@ -33,7 +33,6 @@ pub(super) fn set_primary(record: &mut Record, node: &str, takeover: Option<Take
     let source = record.source().to_owned();
     let previous = std::mem::replace(&mut record.primary, node.to_owned());
     record.takeover = takeover;
-    record.return_to = None;
 
     match takeover {
         // The nodes keep their roles, so their reports still count.
