@@ -1,9 +1,9 @@
-//! Local volumes that pods on other nodes mount through NFS: `docs/adr/077-shared-volumes.md`.
+//! Local volumes that pods on several nodes mount through NFS: `docs/adr/077-shared-volumes.md`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde::{Deserialize, Serialize};
 
 use crate::object::Object;
@@ -16,6 +16,10 @@ pub const SERVER_LABEL: &str = "local.orlop.dev/nfs-server";
 pub const SERVER_POD_LABEL: &str = "local.orlop.dev/nfs-server-of";
 /// Annotation of a PersistentVolume. The value is an [`Export`].
 pub const EXPORT: &str = "local.orlop.dev/export";
+/// Annotation of a PersistentVolume that the pods on its own node mount through NFS too, so that all
+/// pods see the same file locks. The value is `true`. The controller sets it while the node
+/// [has NFS](has_nfs).
+pub const NFS_ONLY: &str = "local.orlop.dev/nfs-only";
 /// TCP port of the server.
 pub const PORT: u16 = 2049;
 
@@ -59,6 +63,19 @@ pub fn requests_shared(claim: &PersistentVolumeClaim) -> bool {
             .iter()
             .map(String::as_str),
     ) && !crate::storage::requests_block(claim)
+}
+
+/// Returns whether a node can both serve and mount shared volumes.
+pub fn has_nfs(node: &Node) -> bool {
+    node.label(SERVER_LABEL).is_some() && node.label(CLIENT_LABEL).is_some()
+}
+
+/// Returns whether a pod on the node of a volume mounts the volume through NFS. Such a pod need not
+/// follow the volume to another node that [has NFS](has_nfs).
+pub fn is_local_client(pod: &Pod, volume: &PersistentVolume) -> bool {
+    // A user namespace needs an ID-mapped mount, which NFS does not support.
+    let has_user_namespace = pod.spec.as_ref().and_then(|spec| spec.host_users) == Some(false);
+    volume.annotation(NFS_ONLY).is_some() && !is_server(pod) && !has_user_namespace
 }
 
 /// Returns whether a pod serves a volume. The controller deletes it after the last client.
