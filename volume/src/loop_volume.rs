@@ -11,6 +11,7 @@ mod block_copy;
 pub mod changes;
 mod extents;
 mod freezer;
+pub mod probe;
 pub mod release_snapshot;
 pub mod replaced;
 pub mod replication;
