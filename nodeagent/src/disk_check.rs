@@ -50,6 +50,11 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     }
 }
 
+/// Returns whether the file system that has the `disk_check_file` of a node has failed. Blocks.
+pub fn has_disk_failed(file: &Path) -> bool {
+    check(file).is_err_and(|error| failure_message(file, &error).is_some())
+}
+
 /// Writes, syncs and reads a file. Only the first check changes the file, so that an idle node does
 /// not wear its disk.
 fn check(path: &Path) -> io::Result<()> {

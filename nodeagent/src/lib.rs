@@ -63,6 +63,7 @@ pub use self::config::{
     DEFAULT_MAX_PODS, ImageServices, KubeletConfig, NetworkObserver, PodAccess, PodFence,
     TunnelConfig,
 };
+pub use self::disk_check::has_disk_failed;
 pub use self::external_kubelet::cni::run_cni_plugin;
 pub use self::node_resources::measure_usage;
 pub use self::pod_logs::remove_pod_logs;

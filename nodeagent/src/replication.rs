@@ -5,6 +5,7 @@
 //! files.
 
 mod images;
+mod probes;
 mod receiver;
 mod reconciler;
 mod reports;

@@ -14,6 +14,7 @@ pub(crate) mod driver;
 mod host_path;
 mod local_path;
 mod loop_volume;
+mod monitor;
 pub(crate) mod mount;
 mod nfs;
 mod ownership;
@@ -47,6 +48,7 @@ use volume_store::loop_volume::Freezer;
 
 use self::driver::{DriverError, NodeDriver, Request};
 use self::loop_volume::Sources;
+use self::monitor::Monitor;
 pub(crate) use self::publish::PodVolume;
 pub use self::unpublish::unmount_volumes;
 use crate::config::KubeletConfig;
@@ -66,6 +68,8 @@ pub(crate) struct VolumeManager {
     pub(crate) local_disk: Arc<LocalDisk>,
     /// Volumes that the node sends to their replicas.
     pub(crate) sources: Sources,
+    /// Evidence that local volumes cannot be used.
+    pub(crate) monitor: Arc<Monitor>,
     /// Freezes the file systems of local volumes.
     pub(crate) freezer: Arc<Freezer>,
     /// Origin of the times of replicated volumes.
@@ -164,6 +168,7 @@ fn built_in_drivers(
     config: &KubeletConfig,
     disk: Arc<LocalDisk>,
     sources: Sources,
+    monitor: Arc<Monitor>,
 ) -> BTreeMap<&'static str, Arc<dyn NodeDriver>> {
     let mut drivers = BTreeMap::<_, Arc<dyn NodeDriver>>::new();
     drivers.insert(
@@ -188,6 +193,7 @@ fn built_in_drivers(
             node_dir: config.data_dir.clone(),
             disk,
             sources,
+            monitor,
         }),
     );
     drivers
@@ -232,11 +238,14 @@ impl VolumeManager {
         let assignments = replicated::load(config);
         let local_disk = Arc::new(LocalDisk::new(&config.data_dir));
         let sources = Sources::default();
-        let built_in = built_in_drivers(config, local_disk.clone(), sources.clone());
+        let monitor = Arc::<Monitor>::default();
+        let built_in =
+            built_in_drivers(config, local_disk.clone(), sources.clone(), monitor.clone());
 
         Self {
             local_disk,
             sources,
+            monitor,
             freezer: Arc::default(),
             started: Instant::now(),
             config: config.clone(),

@@ -15,11 +15,14 @@
 //! [`ReplicatedVolume::access`]. Only then does it report, or take a step.
 
 pub mod assignments;
+pub mod usability;
 
 use std::time::Duration;
 
 use api_typed::replication::{Assignment, Fence, File, LEASE, MAX_LAG, Record, Report, Takeover};
 use serde::{Deserialize, Serialize};
+
+use self::usability::Usability;
 
 /// Time after its last acknowledgement at which a standby may be mounted. It exceeds [`LEASE`],
 /// because clocks run at different rates. A primary that is cut off cannot confirm that it is
@@ -103,6 +106,7 @@ pub struct ReplicatedVolume {
     missing_since: Option<Duration>,
     /// Last time at which this node had no file for pods. `None` if it has been the primary since.
     empty_at: Option<Duration>,
+    usability: Usability,
 }
 
 /// Returns whether the report on the Node is outdated. The message of a problem changes with the
@@ -127,6 +131,7 @@ impl ReplicatedVolume {
     pub fn new(node: &str, saved: Saved, now: Duration) -> Self {
         Self {
             node: node.to_owned(),
+            usability: Usability::new(saved.fence),
             saved,
             started: now,
             cut_at: None,
@@ -157,6 +162,8 @@ impl ReplicatedVolume {
         if (record.source(), record.target()) != (self.record().source(), self.record().target()) {
             self.cut_at = None;
             self.is_current = false;
+            self.usability
+                .handle_new_nodes(record.source() == self.node);
         }
 
         // The node has lost its promise, with a damaged or restored disk, but the replica still
@@ -184,7 +191,12 @@ impl ReplicatedVolume {
 
     /// Returns whether this node should promise to fence itself.
     pub fn wants_fence(&self) -> bool {
-        self.record().is_automatic && self.record().takeover.is_none() && self.is_current
+        let may_be_promoted = if self.usability.has_failed() {
+            self.usability.is_offered
+        } else {
+            self.is_current
+        };
+        self.record().is_automatic && self.record().takeover.is_none() && may_be_promoted
     }
 
     /// Processes the acknowledgement of the cut that began at `cut_at`, by `peer`.
@@ -235,7 +247,9 @@ impl ReplicatedVolume {
         self.is_current &= self.lag(now).is_some_and(|lag| lag < MAX_LAG);
 
         let is_wanted = self.wants_fence() && can_fence;
-        let is_starting = self.cut_at.is_none() && now < self.started + FIRST_CUT_TIMEOUT;
+        let is_starting = self.cut_at.is_none()
+            && !self.usability.has_failed()
+            && now < self.started + FIRST_CUT_TIMEOUT;
         self.saved.fence = match self.saved.fence {
             Fence::Off if is_wanted => Fence::On,
             Fence::On if !is_wanted && !is_starting => Fence::Releasing,
@@ -254,6 +268,9 @@ impl ReplicatedVolume {
             Access::Denied
         } else if self.saved.fence == Fence::Off {
             Access::Unlimited
+        } else if self.usability.has_failed() {
+            // The failover would lose whatever the pods acknowledged from now on.
+            Access::Denied
         } else {
             Access::Leased(self.cut_at.map(|cut_at| cut_at + LEASE))
         }
@@ -327,8 +344,11 @@ impl ReplicatedVolume {
             } else {
                 files.replica
             },
-            is_current: self.is_current,
+            is_current: self.is_current && !self.usability.has_failed(),
             fence: self.saved.fence,
+            has_returned_lease: self.record().is_lease_revoked
+                && self.record().source() != self.node,
+            unusable: self.unusable().cloned(),
             ..Report::default()
         }
     }

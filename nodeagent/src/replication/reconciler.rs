@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use volume_store::loop_volume::Content;
 use volume_store::loop_volume::replication::{Source, VolumeId};
 
+use super::probes::{self, Probes};
 use super::reports::Reports;
 use super::sender::Sender;
 use super::transport::{self, Listener};
@@ -49,6 +50,7 @@ pub(super) struct Reconciler {
 struct Memory {
     senders: BTreeMap<Group, Sender>,
     listener: Option<Listener>,
+    probes: Probes,
     /// Last known number of servers.
     servers: Option<u64>,
     /// Last failure to save or to enforce the assignments.
@@ -156,6 +158,8 @@ impl Reconciler {
                 .replace((Instant::now(), error.to_string()));
             if previous.is_none() && !has_no_volumes {
                 tracing::warn!(%error, "cannot apply the roles of replicated volumes, will retry");
+                // If the disk has failed, the controller must learn that before it ends a standby.
+                probes::probe_all(&node);
             }
             fence_obstacles = self.update_promises();
         }
@@ -167,6 +171,7 @@ impl Reconciler {
             .volumes
             .lock()
             .retain(|name, _| assignments.volumes.contains_key(name));
+        self.memory.probes.poll(&node, &assignments);
         let listening = self.update_listener(&assignments);
 
         let mut reports = Reports::new();
@@ -175,6 +180,8 @@ impl Reconciler {
                 continue;
             };
             let forgotten = self.forget_if_lost(name, report.file);
+            report.has_returned_lease &= enforced.is_ok() && node.volumes.can_isolate_pods(name);
+            probes::add_problem(&mut report);
 
             // A report has room for one problem, and a problem of the volume itself comes first.
             if report.problem.is_none() {

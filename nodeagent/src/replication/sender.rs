@@ -195,13 +195,21 @@ impl Task {
             .iter()
             .map(|volume| volume.source.as_ref())
             .collect();
-        let cut_at = send_cut(
+        let monitor = &node.volumes.monitor;
+        for name in &group.volumes {
+            monitor.require_whole_file(name)?;
+        }
+        let sent = send_cut(
             &sources,
             &group.peer,
             &mut stream,
             &node.freezer,
             is_cancelled,
-        )?;
+        );
+        for name in &group.volumes {
+            monitor.record_cut(name, sent.as_ref().err());
+        }
+        let cut_at = sent?;
         *connection = Some(stream);
 
         for volume in &self.volumes {

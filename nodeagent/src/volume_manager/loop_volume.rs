@@ -14,6 +14,7 @@ use volume_store::loop_volume::replication::Source;
 use volume_store::loop_volume::{Content, LoopVolume};
 
 use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking, file_system_usage};
+use super::monitor::Monitor;
 use super::mount;
 use crate::local_disk::LocalDisk;
 
@@ -27,6 +28,7 @@ pub(super) struct LoopVolumeDriver {
     pub(super) node_dir: PathBuf,
     pub(super) disk: Arc<LocalDisk>,
     pub(super) sources: Sources,
+    pub(super) monitor: Arc<Monitor>,
 }
 
 /// Extends a file that is smaller than the capacity of its volume, such as a replica from before an
@@ -106,6 +108,7 @@ impl NodeDriver for LoopVolumeDriver {
     fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
         let disk = self.disk.clone();
         let source = self.sources.lock().get(&request.volume.handle).cloned();
+        let monitor = self.monitor.clone();
         self.with_volume(request, move |volume, request, staging| {
             // If this fails, the pod can still use the smaller file, and the next mount retries.
             let require_space = |bytes| disk.require_space(bytes);
@@ -126,10 +129,12 @@ impl NodeDriver for LoopVolumeDriver {
                     volume.mount(staging, flags, &options)
                 }
             };
-            match source {
-                Some(source) => source.around_mount(&mut attach)?,
-                None => attach()?,
-            }
+            let attached = match source {
+                Some(source) => source.around_mount(&mut attach),
+                None => attach(),
+            };
+            monitor.record_mount(volume, request, attached.as_ref().err());
+            attached?;
             if is_block {
                 return Ok(());
             }
@@ -145,6 +150,7 @@ impl NodeDriver for LoopVolumeDriver {
         let path = staging.to_owned();
         let disk = self.disk.clone();
         let source = self.sources.lock().get(handle).cloned();
+        self.monitor.forget(handle);
 
         blocking(staging, move || {
             for volume in volumes.iter().flatten() {

@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use api_typed::local_volume::{DRIVER, NODE_ATTRIBUTE};
 use atomic_file::{Durability, ignore_not_found};
-use nodeagent_core::replication::assignments::{Assignments, MountRefusal};
+use nodeagent_core::replication::assignments::{Assignments, MountRefusal, mounts_of_volume};
 use nodeagent_core::replication::{Access, ReplicatedVolume, Saved};
 use nodeagent_core::volume::mount_table::{MountTable, Phase, Record};
 use nodeagent_core::volume::spec::VolumeSpec;
@@ -102,6 +102,29 @@ impl VolumeManager {
             access_by_pod.insert(uid, access);
         }
         fence.set(&access_by_pod)
+    }
+
+    /// Returns whether the fence covers every pod that has a local volume.
+    pub(crate) fn can_isolate_pods(&self, volume: &str) -> bool {
+        let has_unfenced_pod = mounts_of_volume(&self.state().table, volume)
+            .any(|record| record.cannot_be_isolated && record.phase >= Phase::Published);
+        self.config.pod_fence.is_some() && !has_unfenced_pod
+    }
+
+    /// Returns whether a local volume may be mounted for a pod. The table alone cannot tell,
+    /// because it outlives a reboot. Blocks.
+    pub(crate) fn is_local_volume_published(&self, volume: &str) -> bool {
+        let targets: Vec<_> = mounts_of_volume(&self.state().table, volume)
+            .map(|record| self.dir.path().join(&record.paths.target))
+            .collect();
+
+        targets
+            .iter()
+            .any(|target| match hostfs::mounts::is_mount_point(target) {
+                Ok(is_mounted) => is_mounted,
+                // The mount of a failed volume may not even be inspected.
+                Err(error) => error.kind() != io::ErrorKind::NotFound,
+            })
     }
 
     /// Checks that a pod may get a local volume, and that the fence knows the pod. The table must

@@ -62,7 +62,7 @@ pub struct Group {
 }
 
 /// Returns the uses of a local volume by pods.
-fn mounts_of_volume<'a>(
+pub fn mounts_of_volume<'a>(
     mounts: &'a MountTable,
     volume: &'a str,
 ) -> impl Iterator<Item = &'a Record> {
@@ -100,11 +100,14 @@ impl Assignments {
         self.is_unknown = false;
 
         // A Node that was deleted and registered again has no assignments at first. Keep the
-        // volumes of fenced pods in that case, so that the pods stay fenced.
+        // volumes of fenced pods in that case, so that the pods stay fenced. The same goes for a
+        // previous primary whose file was deleted: its assignment can end before its pods do.
         self.volumes.retain(|volume, state| {
             let is_fenced = state.access() != Access::Unlimited
                 && mounts_of_volume(mounts, volume).any(|record| record.phase >= Phase::Published);
-            assignments.contains_key(volume) || (is_fenced && state.saved.node_uid != node.uid())
+            let must_stay_fenced =
+                state.saved.node_uid != node.uid() || state.record().source() != name;
+            assignments.contains_key(volume) || (is_fenced && must_stay_fenced)
         });
 
         for (volume, assignment) in assignments {
@@ -129,6 +132,7 @@ impl Assignments {
         obstacle: Option<String>,
         now: Duration,
     ) -> BTreeMap<String, String> {
+        let failed_groups = self.groups_with(&|state| state.unusable().is_some());
         let mut unfenced = BTreeMap::new();
         for (name, state) in &mut self.volumes {
             let cause = if let Some(count) = servers
@@ -148,6 +152,7 @@ impl Assignments {
             // While no server answers, a restarted agent keeps its promise, but makes no new one.
             let has_promised = state.saved.fence != Fence::Off;
             let can_fence = cause.is_none() && (servers.is_some() || has_promised);
+            state.update_offer(failed_groups.contains(&state.record().group), now);
             state.handle_tick(can_fence, now);
 
             if let Some(cause) = cause
@@ -159,15 +164,23 @@ impl Assignments {
         unfenced
     }
 
+    /// Returns the names of the groups that have a matching volume.
+    fn groups_with(&self, matches: &dyn Fn(&ReplicatedVolume) -> bool) -> BTreeSet<String> {
+        let volumes = self.volumes.values().filter(|state| matches(state));
+        volumes.map(|state| state.record().group.clone()).collect()
+    }
+
     /// Returns the groups that the node sends. `has_file` tells whether it has the file of a
     /// volume.
     ///
     /// Volumes without a cut form a group of their own, so that their first copy does not delay the
     /// others. A new primary sends nothing until it has all volumes.
     pub fn groups(&self, has_file: &dyn Fn(&str) -> bool) -> Vec<Group> {
+        // If a file is lost, the replicas of its group must stay at one point in time.
+        let incomplete = self.groups_with(&|state| state.missing_since.is_some());
         let mut groups = BTreeMap::new();
         for (name, state) in &self.volumes {
-            if !has_file(name) {
+            if !has_file(name) || incomplete.contains(&state.record().group) {
                 continue;
             }
 
