@@ -143,6 +143,11 @@ async fn follow_server() -> Result<()> {
         prepared = preparing => prepared?,
         () = &mut server_exit => return Ok(()),
     };
+    let role = file.role.clone();
+    let server_exit = async move {
+        server_exit.await;
+        server_agent::outlast_disk_failure(&role).await;
+    };
     let other = Box::pin(async move {
         tokio::select! {
             mode = address_changed => mode,

@@ -3,6 +3,7 @@
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use admin_types::restored_cluster::RestoredCluster;
 use admin_types::{JOIN_NODE, JoinNodeResponse};
@@ -18,7 +19,7 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use wireguard::control::{Connection, ServerStatus};
 
-use crate::agent_config::{AgentConfig, OwnServer};
+use crate::agent_config::{AgentConfig, NodeKind, OwnServer};
 use crate::node_args::NodeArgs;
 use crate::{cert_renewal, host_lock, join};
 
@@ -27,7 +28,12 @@ const VARIABLE: &str = "ORLOP_SERVER_AGENT";
 /// Usual data directories of `orlop agent`: the directory of its systemd unit, and the default.
 const AGENT_DATA_DIRS: [&str; 2] = ["/var/lib/orlop-agent", data_dir::DATA_DIR];
 /// Interval at which the server looks for the WireGuard process of its node.
-const WIREGUARD_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
+const WIREGUARD_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum time for which the agent outlasts a server whose disk has failed. It exceeds the time
+/// in which the other servers elect a leader. It is limited, because nothing supervises the agent.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval and timeout of the checks of the disk during that time.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Settings of a server's agent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -263,6 +269,29 @@ async fn forward_server_statuses(
     loop {
         let status = connection.next().await?;
         sender.send_replace(status.servers);
+    }
+}
+
+/// Delays the exit of an agent whose server has exited, if the disk has failed. No other agent can
+/// start on that disk, so this agent must hand over the replicated volumes (ADR 102).
+pub(crate) async fn outlast_disk_failure(node: &NodeKind) {
+    let NodeKind::Embedded { state_dir, .. } = node else {
+        return;
+    };
+
+    let started = Instant::now();
+    let mut has_failed = false;
+    while started.elapsed() < HANDOVER_TIMEOUT {
+        let file = state_dir.join(data_dir::AGENT_LOCK);
+        let check = tokio::task::spawn_blocking(move || nodeagent::has_disk_failed(&file));
+        // Without an answer, the last result stays.
+        if let Ok(Ok(result)) = tokio::time::timeout(DISK_CHECK_INTERVAL, check).await {
+            has_failed = result;
+        }
+        if !has_failed {
+            return;
+        }
+        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
     }
 }
 
