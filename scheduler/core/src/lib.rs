@@ -22,6 +22,7 @@ mod cluster;
 mod devices;
 mod interning;
 mod plugins;
+mod relocation;
 mod schedule;
 mod score;
 
@@ -34,4 +35,5 @@ pub use self::diagnosis::{ClusterEvents, Diagnosis, Reason};
 pub use self::plugins::ExceededSpread;
 pub use self::pod::PodInfo;
 pub use self::queue::{SchedulingAttempts, SchedulingQueue};
+pub use self::relocation::Misfit;
 pub use self::schedule::ScheduleResult;

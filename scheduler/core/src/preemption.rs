@@ -63,7 +63,7 @@ struct Cost {
 }
 
 /// PodDisruptionBudget with a compiled selector.
-struct Budget<'a> {
+pub(crate) struct Budget<'a> {
     object: &'a PodDisruptionBudget,
     selector: LabelSelector,
 }
@@ -160,7 +160,7 @@ impl SchedulerCache {
     }
 
     /// Selects the victims on one node. Returns `None` if preemption cannot make the pod fit there.
-    fn select_victims(
+    pub(crate) fn select_victims(
         &mut self,
         pod: &PodInfo,
         index: usize,
