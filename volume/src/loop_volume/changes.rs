@@ -35,6 +35,8 @@ pub use tracker::{probe, remove_detached_trackers};
 /// file.
 pub struct Changes {
     volume: LoopVolume,
+    /// End of the name of the trace instance.
+    purpose: &'static str,
     state: Mutex<State>,
 }
 
@@ -102,8 +104,34 @@ impl Changes {
     pub fn new(volume: LoopVolume) -> Self {
         Self {
             volume,
+            purpose: "replica",
             state: Mutex::default(),
         }
+    }
+
+    /// Returns a second set of changes, which is independent of the set from [`Changes::new`].
+    pub(super) fn for_successor(volume: LoopVolume) -> Self {
+        Self {
+            purpose: "successor",
+            ..Self::new(volume)
+        }
+    }
+
+    /// Adds all that another set of the same volume has recorded until now.
+    pub(super) fn include(&self, other: &Self) -> io::Result<()> {
+        self.track()?;
+        other.drain()?;
+
+        let gap = other.gap();
+        let ranges: Vec<_> = other.state.lock().known.blocks.ranges(u64::MAX).collect();
+        let known = &mut self.state.lock().known;
+        for range in ranges {
+            known.blocks.insert(range);
+        }
+        if let Some(gap) = gap {
+            known.record_gap(gap);
+        }
+        Ok(())
     }
 
     /// Starts to record writes, unless the volume is detached or its writes are already recorded.
@@ -117,8 +145,11 @@ impl Changes {
         if state.tracker.is_none()
             && let Some(device) = LoopDevice::find(&self.volume.path)?
         {
-            let tracker =
-                Tracker::start(&device, fs::metadata(&self.volume.path)?.ino(), "replica")?;
+            let tracker = Tracker::start(
+                &device,
+                fs::metadata(&self.volume.path)?.ino(),
+                self.purpose,
+            )?;
             // Notices the writes before the start of the tracker.
             state.drain(&self.volume.path)?;
             state.tracker = Some(tracker);

@@ -17,6 +17,7 @@ mod receiver;
 mod replica;
 mod sender;
 mod source;
+mod successor;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

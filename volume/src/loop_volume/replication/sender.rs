@@ -69,6 +69,7 @@ pub fn send_cut(
 
     let mut members = Vec::new();
     for (source, progress) in group.iter().zip(&mut locked) {
+        source.adopt_successor(peer, progress)?;
         source.changes.track()?;
         source.require_no_errors(progress)?;
         let reader = Reader::open(&source.files.volume.path)?;
@@ -378,10 +379,9 @@ impl Sender<'_> {
             }
             source.require_no_errors(progress)?;
             let cut = Cut {
-                number: source.number()?.saturating_add(1),
+                number: source.next_number()?,
                 id: random()?,
             };
-            source.set_number(cut.number)?;
             progress.pending = Some(cut);
             cuts.push(cut);
         }

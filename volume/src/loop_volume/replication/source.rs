@@ -13,6 +13,7 @@ use tracing::{debug, warn};
 
 use super::full_copy::{Cause, FullCopyLog};
 use super::protocol::{Cut, ReplicaState};
+use super::successor::Successor;
 use super::{Files, VolumeId, acquire};
 use crate::loop_device::LoopDevice;
 use crate::loop_volume::changes::{BlockSet, Changes, Gap, Suspended};
@@ -34,6 +35,9 @@ pub struct Source {
     /// Estimate of the data that remains to be compared.
     pub(super) uncompared_bytes: AtomicU64,
     pub(super) full_copy_log: Mutex<FullCopyLog>,
+    pub(super) successor: Mutex<Option<Successor>>,
+    /// Whether this source belongs to a [`Successor`]. It then writes no state files.
+    pub(super) is_for_successor: bool,
 }
 
 /// How far the replica has followed the volume.
@@ -110,13 +114,24 @@ impl Source {
             }
         }
 
-        Ok(Self {
+        Ok(Self::new(files, changes, progress, log))
+    }
+
+    pub(super) fn new(
+        files: Files,
+        changes: Changes,
+        progress: Progress,
+        log: FullCopyLog,
+    ) -> Self {
+        Self {
             files,
             changes,
             progress: Mutex::new(progress),
             uncompared_bytes: AtomicU64::new(0),
             full_copy_log: Mutex::new(log),
-        })
+            successor: Mutex::default(),
+            is_for_successor: false,
+        }
     }
 
     /// Leaves the state to the next process, which then need not compare hashes. Cancel the cut in
@@ -125,6 +140,7 @@ impl Source {
     /// # Errors
     /// `ResourceBusy` during a cut, or the error of writing the state.
     pub fn save(&self) -> io::Result<()> {
+        *self.successor.lock() = None;
         let mut progress = acquire(&self.progress)?;
         let boot_id = boot_id()?;
         let saved = Saved {
@@ -140,7 +156,7 @@ impl Source {
     /// # Errors
     /// `NotFound` if the node does not have the file. The next cut deals with any error.
     pub fn drain(&self) -> io::Result<()> {
-        self.changes.drain()
+        self.update_changes(Changes::drain)
     }
 
     /// Runs `mount`, which calls `LoopVolume::mount` or `LoopVolume::attach_block`, and records its
@@ -175,11 +191,11 @@ impl Source {
     ) -> io::Result<()> {
         // Pods do not depend on the replica. The next cut reports these errors, or compares hashes.
         let volume = &self.files.id.name;
-        if let Err(error) = self.changes.track() {
+        if let Err(error) = self.update_changes(Changes::track) {
             debug!(%error, volume, "cannot trace a mount or unmount; continuing without tracing");
         }
         let result = work();
-        if let Err(error) = self.changes.drain() {
+        if let Err(error) = self.drain() {
             debug!(%error, volume, "cannot read the writes of a mount or unmount; continuing");
         }
         result
@@ -245,6 +261,7 @@ impl Source {
         log.record(Cause::Gap(Gap::Replaced));
         *self.full_copy_log.lock() = log;
 
+        *self.successor.lock() = None;
         *progress = Progress::default();
         self.changes.reset();
         self.uncompared_bytes.store(0, Ordering::Relaxed);
