@@ -13,7 +13,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::local_volume::{encode, node_of};
 use api_typed::object::Object as _;
 use api_typed::replicated_volume::{NO_ANSWER, Progress, Replicated};
-use api_typed::replication::{Assignment, MOVE_REQUEST, MoveRequest, Obstacle, REPLICATE, Record};
+use api_typed::replication::{
+    Assignment, LEAVING, MOVE_REQUEST, MoveRequest, Obstacle, REPLICATE, Record,
+};
 use api_typed::storage;
 use backup_core::move_steps::{self, Start};
 use command_plan::{Impact, Object, Plan};
@@ -238,6 +240,9 @@ pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Re
         state.record.target() == Some(node) || (state.record.source() == node && state.is_current())
     });
 
+    // A cordon alone moves no replica.
+    cluster.annotate::<Node>(None, node, LEAVING, Some("true".into()))?;
+
     let mut moves = ReplicaMoves::default();
     for state in affected
         .iter()
@@ -291,7 +296,7 @@ fn wait_for_replica(
     cluster: &Cluster,
     volume: &PersistentVolume,
     leaving: &str,
-    deadline: Instant,
+    mut deadline: Instant,
     copy_deadline: Option<Instant>,
 ) -> Result<bool> {
     // A volume that was deleted, or is no longer replicated, needs no replica.
@@ -303,14 +308,26 @@ fn wait_for_replica(
         let Some(state) = Replicated::of(&volume, &nodes) else {
             return Ok(true);
         };
-        match state.record.target().filter(|node| *node != leaving) {
-            Some(_) if state.is_current() => return Ok(true),
-            Some(node) if state.progress(node) == Progress::Copying => ensure!(
-                copy_deadline.is_none_or(|limit| Instant::now() < limit),
-                "the replica of {} on node {node} is not current after --timeout; its copy goes \
-                 on, see `orlop status`",
-                state.claim()
-            ),
+        let replica = state.record.target();
+        ensure!(
+            replica != Some(leaving) || !state.depends_on_replica(),
+            "node {leaving} may have the only intact copy of {}; `orlop status` says what to do",
+            state.claim()
+        );
+
+        let next_replica = state.record.successor.as_deref().or(replica);
+        match next_replica.filter(|node| *node != leaving) {
+            Some(_) if replica != Some(leaving) && state.is_current() => return Ok(true),
+            Some(node) if state.progress(node) == Progress::Copying => {
+                ensure!(
+                    copy_deadline.is_none_or(|limit| Instant::now() < limit),
+                    "the replica of {} on node {node} is not current after --timeout; its copy \
+                     goes on, see `orlop status`",
+                    state.claim()
+                );
+                // After the copy, the nodes need time to change their roles.
+                deadline = Instant::now() + PLACEMENT_TIMEOUT;
+            }
             _ if Instant::now() >= deadline => return Ok(false),
             _ => {}
         }

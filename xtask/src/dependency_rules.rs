@@ -256,7 +256,10 @@ fn check_dependency(name: &str, dependency: &str, is_client: bool) -> Option<Str
 
     let component = name.trim_end_matches("-core");
     let used_component = dependency.trim_end_matches("-core");
+    // Replicas are placed by the scheduler's rules (ADR 101).
+    let shares_rules = component == "controller" && dependency == "scheduler-core";
     if component != used_component
+        && !shares_rules
         && ISOLATED_CRATES.contains(&component)
         && ISOLATED_CRATES.contains(&used_component)
     {

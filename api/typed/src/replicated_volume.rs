@@ -4,8 +4,9 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
 use crate::node::is_node_ready;
 use crate::object::Object as _;
-use crate::replication::{MoveRequest, Obstacle, Record, Report};
+use crate::replication::{MoveRequest, Obstacle, Record, Report, SuccessorState};
 use crate::storage;
+use crate::volume_integrity::Requests;
 
 /// Reason of [`Progress::Waiting`] that each move has for a moment.
 pub const NO_ANSWER: &str = "the controller and the nodes have not answered yet";
@@ -118,6 +119,11 @@ impl<'a> Replicated<'a> {
             return Progress::Waiting(reason.clone());
         }
 
+        // A problem of the primary can be about the replica that the successor replaces.
+        if record.successor.as_deref() == Some(to) {
+            return self.successor_progress(to);
+        }
+
         let problem = [to, record.source()]
             .into_iter()
             .find_map(|node| self.report(node)?.failure().cloned());
@@ -126,6 +132,40 @@ impl<'a> Replicated<'a> {
             Some(problem) => Progress::Waiting(problem.message),
             None if is_receiving && self.has_source() && !self.is_current() => Progress::Copying,
             None => Progress::Waiting(NO_ANSWER.to_owned()),
+        }
+    }
+
+    /// Returns whether the replica may have the only good copy of some blocks.
+    pub fn depends_on_replica(&self) -> bool {
+        let source = self.record.source();
+        self.report(source)
+            .and_then(|report| report.integrity)
+            .is_some_and(|integrity| integrity.depends_on_replica(source))
+    }
+
+    fn successor_progress(&self, successor: &str) -> Progress {
+        let primary = &self.record.primary;
+        let (Some(sender), Some(receiver)) = (self.report(primary), self.report(successor)) else {
+            return Progress::Waiting(NO_ANSWER.to_owned());
+        };
+        if let Some(problem) = receiver.failure() {
+            return Progress::Waiting(problem.message.clone());
+        }
+
+        if self.depends_on_replica() {
+            return Progress::Waiting(format!(
+                "its copy on node {primary} may be damaged, so the replica stays; see `orlop status`"
+            ));
+        }
+
+        let is_checking = Requests::of(self.volume).check.is_some();
+        match sender.successor {
+            Some(SuccessorState::Current) if is_checking => Progress::Copying,
+            Some(SuccessorState::Copying) => Progress::Copying,
+            Some(SuccessorState::Failing) => Progress::Waiting(format!(
+                "node {primary} cannot copy it to node {successor}; its log says why"
+            )),
+            Some(SuccessorState::Current) | None => Progress::Waiting(NO_ANSWER.to_owned()),
         }
     }
 

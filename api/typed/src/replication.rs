@@ -39,6 +39,9 @@ pub const MOVE_REQUEST: &str = "local.orlop.dev/move-request";
 pub const ASSIGNMENT_PREFIX: &str = "assignment.local.orlop.dev/";
 /// Annotation of a Node: this prefix and the name of a volume. The value is a [`Report`].
 pub const REPORT_PREFIX: &str = "report.local.orlop.dev/";
+/// Annotation of a cordoned Node that is being removed, so that its replicas must move. The
+/// controller deletes the annotation when the node is uncordoned.
+pub const LEAVING: &str = "local.orlop.dev/leaving";
 
 /// TCP port on the first address of a node at which it receives the blocks of its replicas.
 pub const PORT: u16 = formats::cidr::REPLICATION_PORT;
@@ -105,6 +108,9 @@ pub struct Record {
     pub primary: String,
     /// Node of the replica.
     pub replica: Option<String>,
+    /// Node that gets a copy beside the replica, and takes its place when that copy is current. The
+    /// assignment of this node already names it as the replica.
+    pub successor: Option<String>,
     /// Nodes that had a role, and have not yet reported that they have cleaned up.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub former: BTreeSet<String>,
@@ -222,6 +228,9 @@ pub struct Assignment {
     /// First address of the other one of primary and replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_address: Option<IpAddr>,
+    /// First address of the successor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub successor_address: Option<IpAddr>,
     /// Images of the pods of the volume. The node of the replica pulls them in advance, if it can.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub images: BTreeSet<String>,
@@ -258,6 +267,9 @@ pub struct Report {
     pub file: File,
     /// Whether the replica has acknowledged a recent cut. Only the node that sends the cuts sets it.
     pub is_current: bool,
+    /// State of the copy to [`Record::successor`]. Only the primary sets it, and only if its
+    /// release can send to two nodes.
+    pub successor: Option<SuccessorState>,
     /// Promise of the primary.
     pub fence: Fence,
     /// Whether the node has seen [`Record::is_lease_revoked`], and has isolated its pods.
@@ -271,6 +283,17 @@ pub struct Report {
     pub promoted_cut: Option<Timestamp>,
     /// What the node knows about damage. `None` if its release does not check volumes.
     pub integrity: Option<Integrity>,
+}
+
+/// State of the copy to the successor of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SuccessorState {
+    /// The successor has no recent cut yet.
+    Copying,
+    /// The successor has acknowledged a recent cut.
+    Current,
+    /// The last attempt to copy failed. The log of the primary says why.
+    Failing,
 }
 
 /// File of a volume on a node. Files that are kept for the user do not count.
@@ -471,6 +494,7 @@ impl Record {
         [&self.primary]
             .into_iter()
             .chain(&self.replica)
+            .chain(&self.successor)
             .chain(&self.former)
             .map(String::as_str)
     }

@@ -163,4 +163,14 @@ impl Integrity {
             .iter()
             .any(|damage| !damage.is_repaired && damage.node.as_deref() == Some(node))
     }
+
+    /// Returns whether the replica may have the only good copy of some blocks, according to this
+    /// report of the node `primary`.
+    pub fn depends_on_replica(&self, primary: &str) -> bool {
+        self.halt.is_some()
+            || self.damage.iter().any(|damage| {
+                let may_be_on_primary = damage.node.as_deref().is_none_or(|node| node == primary);
+                may_be_on_primary && !damage.is_repaired && !damage.is_inherited
+            })
+    }
 }

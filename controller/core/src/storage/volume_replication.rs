@@ -11,7 +11,8 @@
 //!   that must still clean up. Its *epoch* increases when the roles change.
 //! - An *assignment* is a copy of the record on a Node. The node answers with a *report*, which
 //!   only counts for the epoch that it names.
-//! - A *group* is a set of volumes that move together, because a pod uses several of them.
+//! - A *group* is a set of volumes that move together, because a workload uses several of them.
+//! - A *successor* gets a copy beside the replica, and replaces the replica when it is current.
 //! - A *takeover* changes the primary. A *switchover* first copies all writes. A *failover* or a
 //!   *forced* takeover can lose the last writes.
 //! - A *standby* is a replica that may take over automatically, because the primary has promised
@@ -19,11 +20,14 @@
 
 mod assignments;
 mod failover;
+mod fit;
 mod group;
 mod nodes;
 mod placement;
 mod requests;
+mod succession;
 mod takeover;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod transition;
@@ -36,12 +40,16 @@ use api::rbac::{READ, Rule};
 use api_typed::load_balancer::internal_ips;
 use api_typed::local_volume::{DRIVER, Space};
 use api_typed::object::Object as _;
-use api_typed::pod::is_terminal;
+use api_typed::pod::{is_terminal, node_name};
+use api_typed::replication::LEAVING;
 use api_typed::storage;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::nodes::{Nodes, Timers};
+use self::templates::{Templates, Workload};
 use self::volume::{Volume, is_relevant};
 use crate::cluster::pod_gc::mark_failed;
 use crate::cluster::taint_eviction::add_disruption_target;
@@ -73,6 +81,9 @@ struct Tracked {
     nodes: BTreeSet<Key>,
     /// Minimum time since the last heartbeat of each of these nodes.
     silence: BTreeMap<Key, Duration>,
+    templates: Templates,
+    /// Pods with required anti-affinity.
+    repelling: imbl::OrdSet<Key>,
 }
 
 impl Controller for VolumeReplicationController {
@@ -84,9 +95,15 @@ impl Controller for VolumeReplicationController {
             &["nodes", "persistentvolumes"],
             &["get", "list", "patch", "watch"],
         ),
-        rule("", &["persistentvolumeclaims"], READ),
+        rule("", &["namespaces", "persistentvolumeclaims"], READ),
         rule("", &["pods"], &["delete", "get", "list", "watch"]),
         rule("", &["pods/status"], &["patch"]),
+        rule(
+            "apps",
+            &["daemonsets", "deployments", "replicasets", "statefulsets"],
+            READ,
+        ),
+        rule("batch", &["cronjobs", "jobs"], READ),
         rule("storage.k8s.io", &["storageclasses"], READ),
     ];
 
@@ -112,7 +129,14 @@ impl Controller for VolumeReplicationController {
                 }
                 keys_if(is_any_tracked)
             })
-            .maps::<Pod>(Self::pod_changed);
+            .maps::<Pod>(Self::pod_changed)
+            .maps::<CronJob>(Self::workload_changed)
+            .maps::<DaemonSet>(Self::workload_changed)
+            .maps::<Deployment>(Self::workload_changed)
+            .maps::<Job>(Self::workload_changed)
+            .maps::<ReplicaSet>(Self::workload_changed)
+            .maps::<StatefulSet>(Self::workload_changed)
+            .reads::<Namespace>();
     }
 
     fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
@@ -124,6 +148,8 @@ impl Controller for VolumeReplicationController {
             std::mem::take(&mut *timers),
             cx.moment,
         );
+        nodes.templates = tracked.templates;
+        nodes.fits.repelling = tracked.repelling;
 
         // Decide the next record of each volume.
         let objects = tracked
@@ -143,7 +169,7 @@ impl Controller for VolumeReplicationController {
                 }
             }
         }
-        for mut group in group::groups(replicated) {
+        for mut group in group::groups(replicated, cache) {
             group.advance(&mut nodes, cx.now);
             volumes.append(&mut group.volumes);
         }
@@ -205,7 +231,7 @@ impl VolumeReplicationController {
     fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
         let mut tracked = self.tracked.lock();
         change.track(&mut tracked.nodes, |node| {
-            assignments::annotations(node).next().is_some()
+            assignments::annotations(node).next().is_some() || node.annotation(LEAVING).is_some()
         });
 
         if tracked.volumes.is_empty() && tracked.nodes.is_empty() {
@@ -214,12 +240,44 @@ impl VolumeReplicationController {
 
         let is_relevant = change.differs(|node| assignments::annotations(node).collect::<Vec<_>>())
             || change.differs(|node| (lifecycle_state(node), &node.metadata.labels))
+            || change.differs(|node| node.annotation(LEAVING))
+            || change.differs(|node| node.status.as_ref()?.allocatable.as_ref())
             || change.differs(|node| (Space::of(node), internal_ips(node).next()));
         keys_if(is_relevant)
     }
 
+    fn workload_changed<K: Workload>(&self, change: &Change<K>) -> Vec<Key> {
+        let mut tracked = self.tracked.lock();
+        let has_changed = tracked.templates.update(change);
+        keys_if(has_changed && !tracked.volumes.is_empty())
+    }
+
     fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
-        let tracked = self.tracked.lock();
+        let mut tracked = self.tracked.lock();
+        if change
+            .new
+            .is_some_and(|pod| fit::anti_affinity_terms(pod).is_some())
+        {
+            tracked.repelling.insert(change.key());
+        } else if !tracked.repelling.is_empty() {
+            tracked.repelling.remove(&change.key());
+        }
+
+        // Any pod can take or free the room that the pods of a volume would need.
+        if !tracked.nodes.is_empty()
+            && node_name(change.object).is_some()
+            && change.differs(|pod| {
+                (
+                    is_terminal(pod),
+                    pod.is_terminating(),
+                    &pod.metadata.labels,
+                    &pod.spec,
+                )
+            })
+        {
+            return keys_if(true);
+        }
+
         let mut volumes = storage::pod_claim_keys(change.object).filter_map(|key| {
             volume_of(
                 &change.cache,

@@ -6,7 +6,7 @@ use api_typed::load_balancer::internal_ips;
 use api_typed::local_volume::encode;
 use api_typed::object::Object as _;
 use api_typed::replication::{
-    ASSIGNMENT_PREFIX, Assignment, ClaimReference, File, REPORT_PREFIX, Record, Report,
+    ASSIGNMENT_PREFIX, Assignment, ClaimReference, File, LEAVING, REPORT_PREFIX, Record, Report,
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde_json::{Map, Value, json};
@@ -142,6 +142,10 @@ fn clean_up_nodes(
         let Some(node) = nodes.get(&key.name) else {
             continue;
         };
+        if !nodes.is_cordoned(node.name()) {
+            patches.set(node, LEAVING.to_owned(), Value::Null);
+        }
+
         for (name, _) in annotations(node) {
             let volume = by_name.get(name);
             let names_node = |record: &Record| record.nodes().any(|name| name == node.name());
@@ -203,6 +207,17 @@ fn must_keep_replica(
 }
 
 fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> Assignment {
+    // A successor does what a replica does, so its agent need not know the difference.
+    if record.successor.as_deref() == Some(node) {
+        let as_replica = Record {
+            replica: Some(node.to_owned()),
+            successor: None,
+            is_standby: false,
+            ..record.clone()
+        };
+        return assignment(volume, &as_replica, node, nodes);
+    }
+
     let is_replica = record.replica.as_deref() == Some(node);
     let peer = if is_replica {
         Some(&record.primary)
@@ -220,6 +235,10 @@ fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> As
             ..record.clone()
         },
         peer_address: peer.and_then(|peer| internal_ips(nodes.get(peer)?).next()),
+        successor_address: record
+            .successor
+            .as_ref()
+            .and_then(|successor| internal_ips(nodes.get(successor)?).next()),
         images: if is_replica {
             pod_images(volume)
         } else {

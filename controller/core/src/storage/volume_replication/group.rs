@@ -2,13 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_typed::annotations::SAME_NODE_AS;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
-use api_typed::replication::{MoveRequest, Record};
+use api_typed::replication::{MoveRequest, Obstacle, Record};
 use api_typed::shared_volume::is_shared;
 use k8s_openapi::api::core::v1::Pod;
 
+use super::nodes::MAX_VOLUMES;
 use super::volume::Volume;
+use crate::framework::cache::Cache;
+use crate::storage::binding::claim_of;
 
 /// Volumes with one primary and one replica. It is never empty.
 pub(super) struct Group<'a> {
@@ -16,7 +20,7 @@ pub(super) struct Group<'a> {
 }
 
 /// Returns the groups, and writes their names into the records.
-pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
+pub(super) fn groups<'a>(volumes: Vec<Volume<'a>>, cache: &Cache) -> Vec<Group<'a>> {
     let moving_groups = volumes
         .iter()
         .filter(|volume| volume.record.takeover.is_some());
@@ -24,7 +28,7 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
         .map(|volume| volume.record.group.clone())
         .collect();
 
-    // Volumes that share a pod belong together, but no volume joins a group that is moving.
+    // Volumes that share a user belong together, but no volume joins a group that is moving.
     let singles = volumes.into_iter().map(|volume| Group {
         volumes: vec![volume],
     });
@@ -32,8 +36,9 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
         if moving_groups.contains(&volume.record.group) {
             return Vec::new();
         }
-        let pods = volume.pods.iter();
-        pods.map(|pod| format!("{}/{}", volume.record.primary, pod.uid()))
+        users(volume, cache)
+            .iter()
+            .map(|user| format!("{}/{user}", volume.record.primary))
             .collect()
     });
 
@@ -60,7 +65,35 @@ pub(super) fn groups(volumes: Vec<Volume<'_>>) -> Vec<Group<'_>> {
             volume.record.group.clone_from(&name);
         }
     }
+
+    // The groups whose pods fit come first, so that no other group takes their room.
+    groups.sort_by_key(|group| {
+        let record = group.record();
+        let is_immovable = matches!(record.obstacle, Some(Obstacle::Immovable(_)));
+        (record.replica.is_none(), is_immovable)
+    });
     groups
+}
+
+/// Returns a name for each pod, template and set of claims that needs a volume on its node.
+fn users(volume: &Volume, cache: &Cache) -> Vec<String> {
+    let mut users: Vec<String> = volume.pods.iter().map(|pod| pod.uid().to_owned()).collect();
+    let Some(claim) = claim_of(cache, volume.object) else {
+        return users;
+    };
+    let templates = volume.templates.iter();
+    users.extend(templates.filter_map(|template| template.user_of(claim.name())));
+
+    // This annotation covers the services of an App that have no workload between their runs.
+    let peers = claim.annotation(SAME_NODE_AS).unwrap_or_default();
+    for name in peers
+        .split_terminator(',')
+        .take(MAX_VOLUMES)
+        .chain([claim.name()])
+    {
+        users.push(format!("{}/claim/{name}", claim.namespace()));
+    }
+    users
 }
 
 /// Merges the groups whose volumes have a *link* in common: any of the strings that `links`
@@ -130,6 +163,16 @@ impl<'a> Group<'a> {
                 volume.refuse(why);
             }
         }
+    }
+
+    /// Returns the pods of the templates that need the volumes on their node.
+    pub fn template_pods(&self) -> Vec<&Pod> {
+        self.volumes
+            .iter()
+            .filter(|volume| !is_shared(volume.object))
+            .flat_map(|volume| &volume.templates)
+            .map(|template| &template.pod)
+            .collect()
     }
 
     /// Returns the pods that must follow the volumes. Those on other nodes use them through the

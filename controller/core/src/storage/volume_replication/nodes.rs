@@ -5,13 +5,19 @@ use std::time::Duration;
 
 use api_typed::condition::HasConditions as _;
 use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
+use api_typed::replication::LEAVING;
 use client_core::clock::MonotonicTime;
 use k8s_openapi::api::core::v1::Node;
 
+use super::fit::Fits;
+use super::templates::Templates;
 use crate::framework::cache::{Cache, Key};
 
 /// Time for which a node is not chosen again after it failed to take the replica of a group.
 const REJECTION_PERIOD: Duration = Duration::from_secs(3600);
+/// Time for which a copy for the sake of pods delays the next such copy.
+const RELOCATION_PERIOD: Duration = Duration::from_secs(3600);
 /// Maximum number of primaries and replicas on a node, because the size of its annotations is
 /// limited.
 pub(super) const MAX_VOLUMES: usize = 100;
@@ -24,12 +30,16 @@ pub(super) struct Timers {
     since: BTreeMap<String, MonotonicTime>,
     /// Last time at which a node has failed to take the replica, by group and node.
     pub rejected: BTreeMap<(String, String), MonotonicTime>,
+    /// Last time at which a copy was running because the pods did not fit, by group.
+    pub relocated: BTreeMap<String, MonotonicTime>,
 }
 
 /// Nodes as one reconcile sees them.
 pub(super) struct Nodes<'a> {
     pub cache: Cache<'a>,
     pub now: MonotonicTime,
+    pub fits: Fits,
+    pub templates: Templates,
     /// Timers for the next reconcile. A timer ends if this reconcile does not find its condition.
     pub timers: Timers,
     /// Space needed by the replicas that this reconcile has placed, by node.
@@ -53,10 +63,15 @@ impl<'a> Nodes<'a> {
         now: MonotonicTime,
     ) -> Self {
         timers.rejected.retain(|_, at| now < *at + REJECTION_PERIOD);
+        timers
+            .relocated
+            .retain(|_, at| now < *at + RELOCATION_PERIOD);
         let previous_since = std::mem::take(&mut timers.since);
         Self {
             cache,
             now,
+            fits: Fits::default(),
+            templates: Templates::default(),
             timers,
             placed_bytes: BTreeMap::new(),
             assigned: BTreeMap::new(),
@@ -88,6 +103,14 @@ impl<'a> Nodes<'a> {
         self.get(name)
             .and_then(|node| node.spec.as_ref()?.unschedulable)
             == Some(true)
+    }
+
+    /// Returns whether a user is removing a node from the cluster.
+    pub fn is_leaving(&self, name: &str) -> bool {
+        self.is_cordoned(name)
+            && self
+                .get(name)
+                .is_some_and(|node| node.annotation(LEAVING).is_some())
     }
 
     /// Returns whether a node has been deleted or unreachable for at least `duration`. A node that

@@ -1,22 +1,23 @@
 //! Chooses the node of the replica of a group, and finds what would keep its pods from following.
+//!
+//! Moving a replica costs a full copy. So a replica stays on a node that is cordoned or reboots. It
+//! leaves a node that cannot keep it, and a node on which the pods do not fit if they fit elsewhere.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
-use api::component::platform::{ARCHITECTURE_LABEL, ARCHITECTURES, supports};
-use api::component::taints::{NO_EXECUTE, NO_SCHEDULE};
-use api_typed::component::{label_selector, required_node_affinity, taint, toleration};
 use api_typed::container_options::is_time_zone_path;
-use api_typed::local_volume::{Space, has_full_allocation, node_of};
-use api_typed::node::taints;
+use api_typed::local_volume::{Space, node_of};
 use api_typed::object::Object as _;
-use api_typed::pod::{is_terminal, node_name};
-use api_typed::replication::{File, Obstacle, Reason};
+use api_typed::pod::node_name;
+use api_typed::replication::{File, Obstacle, Reason, SuccessorState};
+use api_typed::shared_volume::{has_nfs, is_shared};
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 
+use super::fit::{Cause, describe, pod_phrase};
 use super::group::Group;
 use super::nodes::{MAX_VOLUMES, Nodes};
-use super::transition::set_replica;
 use super::volume::Volume;
 use crate::storage::binding::volume_of;
 
@@ -24,126 +25,18 @@ use crate::storage::binding::volume_of;
 const LOST_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for which a node may fail to take a replica.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Assumed disk usage of a thinly provisioned volume. Only the primary knows the real usage. If the
-/// replica turns out not to fit, its node reports the lack of space.
-const THIN_BYTES: u64 = 1 << 30;
+/// Time for which the pods may not fit on the node of their replica. A rollout or a short Job must
+/// not cause a full copy.
+const MISFIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Replaces [`MISFIT_TIMEOUT`] after a recent copy for that reason, so that a replica does not
+/// follow a load that comes and goes.
+const REPEATED_MISFIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Advice for a move between nodes that cannot replicate.
 const WITHOUT_REPLICA: &str =
     "With the annotation orlop.dev/replicate=false, a claim is moved without a replica";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Maximum number of nodes for which a message explains why they cannot take a replica.
 const MAX_EXPLAINED_NODES: usize = 3;
-
-/// Returns whether a pod could run on a node. Taints for node conditions are ignored, because they
-/// are temporary.
-fn can_run(pod: &Pod, node: &Node) -> bool {
-    let Some(spec) = &pod.spec else { return true };
-    let mut permanent_taints = taints(node).iter().filter(|taint| {
-        [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
-            && !api_typed::node::is_condition_taint(&taint.key)
-    });
-    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
-    let tolerates_taints = permanent_taints.all(|node_taint| {
-        tolerations
-            .iter()
-            .any(|entry| toleration(entry).tolerates(&taint(node_taint)))
-    });
-
-    let supports_architecture = match (
-        pod.annotation(ARCHITECTURES),
-        node.label(ARCHITECTURE_LABEL),
-    ) {
-        (Some(supported), Some(architecture)) => supports(supported, architecture),
-        _ => true,
-    };
-
-    tolerates_taints
-        && supports_architecture
-        && required_node_affinity(spec).matches(node.name(), &node.metadata.labels)
-}
-
-fn needed_bytes(volume: &Volume) -> u64 {
-    let capacity = storage::capacity_bytes(volume.object).unsigned_abs();
-    let attributes =
-        storage::csi_source(volume.object).and_then(|source| source.volume_attributes.as_ref());
-    let is_full = storage::is_block(volume.object) || has_full_allocation(attributes);
-    if is_full {
-        capacity
-    } else {
-        capacity.min(THIN_BYTES)
-    }
-}
-
-/// Moves the replica of a volume to another node, or drops it, unless that could lose data.
-fn move_replica(volume: &mut Volume, target: Option<&str>, nodes: &mut Nodes) {
-    let current = volume.record.replica.as_deref();
-    if current == target {
-        return;
-    }
-    if let Some(current) = current {
-        // Without another node, a replica stays for as long as its Node exists.
-        if target.is_none() && nodes.get(current).is_some() {
-            return;
-        }
-        // The replica may be the only copy.
-        if !volume.is_intact(nodes) {
-            return;
-        }
-    }
-
-    if !volume.record.is_assigned() {
-        nodes.assign(&volume.record.primary);
-    }
-    if let Some(node) = target {
-        nodes.assign(node);
-    }
-    set_replica(&mut volume.record, target);
-
-    let placed = nodes
-        .placed_bytes
-        .entry(target.unwrap_or_default().to_owned())
-        .or_default();
-    *placed = placed.saturating_add(needed_bytes(volume));
-}
-
-/// Returns a pod that keeps `pod` off a node through required anti-affinity. The `moving` pods do
-/// not count, because they leave their current node.
-fn conflicting_pod<'a>(
-    pod: &Pod,
-    node: &Node,
-    moving: &[&Pod],
-    nodes: &Nodes<'a>,
-) -> Option<&'a Pod> {
-    let affinity = pod.spec.as_ref()?.affinity.as_ref()?;
-    let rules = affinity.pod_anti_affinity.as_ref()?;
-    let terms = rules
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()?;
-    let default_namespaces = [pod.namespace().to_owned()];
-
-    for term in terms {
-        let Some(domain) = node.label(&term.topology_key) else {
-            continue;
-        };
-        let selector = label_selector(term.label_selector.as_ref());
-        let namespaces = match term.namespaces.as_deref() {
-            None | Some([]) => default_namespaces.as_slice(),
-            Some(namespaces) => namespaces,
-        };
-
-        for namespace in namespaces {
-            for candidate in nodes.cache.selected::<Pod>(namespace, &selector) {
-                let is_moving = moving.iter().any(|pod| pod.key() == candidate.key());
-                let candidate_domain = node_name(candidate)
-                    .and_then(|name| nodes.get(name)?.label(&term.topology_key));
-                if !is_terminal(candidate) && !is_moving && candidate_domain == Some(domain) {
-                    return Some(candidate);
-                }
-            }
-        }
-    }
-    None
-}
 
 /// Returns why a node does not take the replica of a volume.
 fn replica_problem(volume: &Volume, node: &str, nodes: &Nodes) -> Option<String> {
@@ -153,7 +46,13 @@ fn replica_problem(volume: &Volume, node: &str, nodes: &Nodes) -> Option<String>
         ));
     };
 
-    let problem = report.problem?;
+    let Some(problem) = report.problem else {
+        let primary = &volume.record.primary;
+        let is_failing = volume.record.successor.as_deref() == Some(node)
+            && volume.report(nodes, primary)?.successor == Some(SuccessorState::Failing);
+        return is_failing
+            .then(|| format!("node {primary} cannot copy it there; its log says why"));
+    };
     match problem.reason {
         Reason::NoSpace => Some(problem.message),
         Reason::Unsupported => Some(format!("{}. {WITHOUT_REPLICA}", problem.message)),
@@ -167,26 +66,21 @@ impl Group<'_> {
     /// Gives all volumes the same replica, and updates their obstacles.
     pub fn place_replica(&mut self, nodes: &mut Nodes) {
         let chosen = self.choose_replica(nodes);
-        for volume in &mut self.volumes {
-            move_replica(volume, chosen.as_deref().ok(), nodes);
-        }
+        self.move_replicas(nodes, chosen.as_deref().ok());
 
         // Record the most important obstacle to a takeover.
-        let conflict = self
-            .record()
-            .replica
-            .as_ref()
-            .and_then(|node| self.anti_affinity_conflict(nodes, node));
-        let immovable = self
-            .immovable_reason(nodes)
-            .or(conflict)
+        let tie = self.immovable_reason(nodes);
+        let is_tied = tie.is_some();
+        let immovable = tie
+            .or_else(|| self.claim_room(nodes))
             .map(Obstacle::Immovable);
+        let pods_fit = immovable.is_none();
         let unreplicated = self
             .pods()
             .into_iter()
             .find_map(|pod| self.unreplicated_claim(nodes, pod));
         let not_automatic = self.manual_failover_reason().map(Obstacle::NotAutomatic);
-        let is_automatic = chosen.is_ok() && immovable.is_none() && not_automatic.is_none();
+        let is_automatic = chosen.is_ok() && !is_tied && not_automatic.is_none();
 
         for volume in &mut self.volumes {
             let invalid = volume
@@ -198,7 +92,12 @@ impl Group<'_> {
                 volume.record.obstacle.clone_from(&not_automatic);
             }
             volume.record.unreplicated_claim.clone_from(&unreplicated);
-            volume.record.is_automatic = is_automatic && volume.wants_automatic;
+
+            // When the primary fails, its other pods can take the room for a while. That must not
+            // end the standby, which a lost primary could not renew.
+            let is_retained = volume.record.is_automatic && !volume.is_intact(nodes);
+            volume.record.is_automatic =
+                is_automatic && volume.wants_automatic && (pods_fit || is_retained);
         }
     }
 
@@ -220,94 +119,140 @@ impl Group<'_> {
             return Err(Obstacle::Unplaced(why));
         }
 
-        // When groups merge, the largest complete replica stays.
-        let replicas = self
-            .volumes
-            .iter()
-            .filter_map(|volume| Some((volume, volume.record.replica.as_ref()?)));
-        let best = replicas.max_by_key(|(volume, node)| {
-            (
-                volume.file(nodes, node) == Some(File::Replica),
-                storage::capacity_bytes(volume.object),
-            )
-        });
-        let current = best.map(|(_, node)| node.clone());
-        let failure = current
-            .as_ref()
-            .and_then(|node| self.persistent_failure(nodes, node));
-
         // A requested switchover needs the replica on its destination.
         let is_switchover = self
             .request()
             .is_some_and(|request| request.abandon.is_none());
         if is_switchover && let Some(to) = self.destination().map(str::to_owned) {
-            let failure = if current.as_ref() == Some(&to) {
-                failure.clone()
-            } else {
-                None
-            };
-            match failure
+            match self
+                .persistent_failure(nodes, &to)
                 .or_else(|| self.handover_problem(nodes))
                 .or_else(|| self.unfit_reason(nodes, &to).map(str::to_owned))
-                .or_else(|| self.anti_affinity_conflict(nodes, &to))
+                .or_else(|| Some(describe(&self.misfit(nodes, &to, Cause::Request)?, &to)))
             {
                 Some(why) => self.refuse(&why),
                 None => return Ok(to),
             }
         }
 
-        let Some(current) = current else {
+        let Some(current) = self.current_replica(nodes) else {
             return self.best_node(nodes);
         };
-        if failure.is_some() {
-            nodes
-                .timers
-                .rejected
-                .insert((self.record().group.clone(), current.clone()), nodes.now);
-        }
-        let Some(node) = nodes.get(&current) else {
-            return self.best_node(nodes);
-        };
+        Ok(self.replacement(nodes, &current).unwrap_or(current))
+    }
 
-        let should_move = nodes.is_lost_for(&current, LOST_TIMEOUT)
-            || failure.is_some()
-            || nodes.is_cordoned(&current)
-            || !self.pods().iter().all(|pod| can_run(pod, node));
-        if !should_move && self.anti_affinity_conflict(nodes, &current).is_none() {
-            return Ok(current);
+    /// Returns the existing node that counts as the replica of the whole group.
+    fn current_replica(&self, nodes: &Nodes) -> Option<String> {
+        let replicas = self
+            .volumes
+            .iter()
+            .filter_map(|volume| Some((volume, volume.record.replica.as_ref()?)))
+            .filter(|(_, node)| nodes.get(node).is_some());
+
+        // When groups merge, the largest complete replica stays, unless the volumes are already
+        // on their way to another node.
+        let best = replicas.max_by_key(|(volume, node)| {
+            (
+                self.volumes.iter().all(|other| other.is_copied_to(node)),
+                volume.has_complete_replica(nodes),
+                storage::capacity_bytes(volume.object),
+            )
+        });
+        best.map(|(_, node)| node.clone())
+    }
+
+    /// Returns the node to which the replica should move from the node `current`, if any.
+    fn replacement(&self, nodes: &mut Nodes, current: &str) -> Option<String> {
+        let record = self.record();
+        let is_stranded = nodes.is_cordoned(&record.primary)
+            && self.pods().iter().any(|pod| node_name(pod).is_none());
+        let must_leave =
+            self.cannot_keep_replica(nodes, current) || (is_stranded && nodes.is_cordoned(current));
+        let pods_fit = self.fits_on(nodes, current);
+
+        // A copy that has begun goes on for as long as its reason lasts. That does not depend on
+        // the timers for `current`, which begin again with a new leader.
+        let successor = self
+            .volumes
+            .iter()
+            .find_map(|volume| volume.record.successor.as_deref());
+        if let Some(successor) = successor
+            && successor != current
+            && !self.cannot_keep_replica(nodes, successor)
+        {
+            let is_ailing = !nodes.is_ready(current) || self.problem_of(nodes, current).is_some();
+            let condition = format!("misfit/{}/{successor}", record.group);
+            let is_futile =
+                !self.fits_on(nodes, successor) && nodes.has_lasted(condition, MISFIT_TIMEOUT);
+            if must_leave || is_ailing || (!pods_fit && !is_futile) {
+                return Some(successor.to_owned());
+            }
+        }
+
+        if pods_fit && !must_leave {
+            return None;
+        }
+        let best = self.best_node(nodes).ok()?;
+        if must_leave {
+            return Some(best);
         }
 
         // A replica that the pods cannot follow still protects the data, so it moves only to a
         // better node.
-        match self.best_node(nodes) {
-            Ok(best) if should_move || self.anti_affinity_conflict(nodes, &best).is_none() => {
-                Ok(best)
-            }
-            _ => Ok(current),
+        if !self.fits_on(nodes, &best) {
+            return None;
         }
+        let timeout = if nodes.timers.relocated.contains_key(&record.group) {
+            REPEATED_MISFIT_TIMEOUT
+        } else {
+            MISFIT_TIMEOUT
+        };
+        let condition = format!("misfit/{}/{current}", record.group);
+        (is_stranded || nodes.has_lasted(condition, timeout)).then_some(best)
     }
 
-    /// Returns a sentence about a pod whose required anti-affinity to other pods keeps it off a
-    /// node.
-    fn anti_affinity_conflict(&self, nodes: &Nodes, name: &str) -> Option<String> {
-        let node = nodes.get(name)?;
-        let pods = self.pods();
-        pods.iter().find_map(|pod| {
-            let conflict = conflicting_pod(pod, node, &pods, nodes)?;
-            Some(format!(
-                "pod {} cannot run on node {name}, because of its anti-affinity to pod {}",
-                pod.name(),
-                conflict.name()
-            ))
-        })
+    /// Returns whether a node is gone, is being removed, or has been lost or failing for too long.
+    fn cannot_keep_replica(&self, nodes: &mut Nodes, node: &str) -> bool {
+        if self.persistent_failure(nodes, node).is_some() {
+            let key = (self.record().group.clone(), node.to_owned());
+            nodes.timers.rejected.insert(key, nodes.now);
+            return true;
+        }
+        nodes.get(node).is_none() || nodes.is_leaving(node) || nodes.is_lost_for(node, LOST_TIMEOUT)
+    }
+
+    fn fits_on(&self, nodes: &Nodes, node: &str) -> bool {
+        self.misfit(nodes, node, Cause::Outage).is_none()
+    }
+
+    /// Reserves room for the pods on the node of the replica. Returns why they do not fit there.
+    fn claim_room(&self, nodes: &mut Nodes) -> Option<String> {
+        let record = self.record();
+        let replica = nodes.get(record.replica.as_ref()?)?.name();
+        let misfit = self.misfit(nodes, replica, Cause::Outage);
+        if misfit.is_none() {
+            self.reserve_room(nodes, replica);
+        } else if let Some(successor) = &record.successor {
+            self.reserve_room(nodes, successor);
+            nodes
+                .timers
+                .relocated
+                .insert(record.group.clone(), nodes.now);
+        }
+        Some(describe(&misfit?, replica))
+    }
+
+    /// Returns why a node does not take the copies that are assigned to it.
+    fn problem_of(&self, nodes: &Nodes, node: &str) -> Option<String> {
+        self.volumes
+            .iter()
+            .filter(|volume| volume.is_copied_to(node))
+            .find_map(|volume| replica_problem(volume, node, nodes))
     }
 
     /// Returns why a ready node has failed to take the replica for too long.
     fn persistent_failure(&self, nodes: &mut Nodes, node: &str) -> Option<String> {
-        let problem = self
-            .volumes
-            .iter()
-            .find_map(|volume| replica_problem(volume, node, nodes))?;
+        let problem = self.problem_of(nodes, node)?;
 
         let condition = format!("failure/{}/{node}", self.record().group);
         if nodes.is_ready(node) && nodes.has_lasted(condition, FAILURE_TIMEOUT) {
@@ -327,7 +272,12 @@ impl Group<'_> {
             })
         });
 
-        if nodes.is_ready(primary) {
+        let is_unusable = self.volumes.iter().any(|volume| {
+            volume
+                .report(nodes, primary)
+                .is_some_and(|report| report.unusable.is_some())
+        });
+        if nodes.is_ready(primary) && !is_unusable {
             let condition = format!("source/{}", self.record().group);
             if !cannot_send || !nodes.has_lasted(condition, FAILURE_TIMEOUT) {
                 return None;
@@ -356,12 +306,14 @@ impl Group<'_> {
         let missing = self
             .volumes
             .iter()
-            .filter(|volume| volume.record.replica.as_deref() != Some(node.name()));
+            .filter(|volume| !volume.is_copied_to(node.name()));
         if !nodes.can_assign(node.name(), missing.clone().count()) {
             return None;
         }
 
-        let needed = missing.map(needed_bytes).fold(0, u64::saturating_add);
+        let needed = missing
+            .map(Volume::needed_bytes)
+            .fold(0, u64::saturating_add);
         let placed = nodes.placed_bytes.get(node.name()).copied().unwrap_or(0);
         Space::of(node)?
             .available_bytes
@@ -381,54 +333,58 @@ impl Group<'_> {
             Some(node) if self.remaining_bytes(nodes, node).is_none() => {
                 Some("the node has no room")
             }
-            Some(node) if !self.pods().iter().all(|pod| can_run(pod, node)) => {
-                Some("the pods cannot run on the node")
-            }
             Some(_) => None,
         }
     }
 
-    /// Returns the best node for a new replica. The criteria are, in this order: the pods can
-    /// follow, the node is in another zone than the primary, and the node has the most free space.
+    /// Returns the best node for a new replica. The criteria are, in this order: the pods fit, the
+    /// node already has a copy, it can serve shared volumes, it is in another zone than the primary,
+    /// and it has the most space.
     fn best_node(&self, nodes: &Nodes) -> Result<String, Obstacle> {
         let record = self.record();
-        let other_nodes = || {
-            nodes
-                .cache
-                .all::<Node>()
-                .filter(|node| node.name() != record.primary)
-        };
-        let unfit_reason = |name: &str| {
-            let has_failed = nodes
-                .timers
-                .rejected
-                .contains_key(&(record.group.clone(), name.to_owned()));
-            self.unfit_reason(nodes, name)
-                .or(has_failed.then_some("the node has failed to take it"))
-        };
-
         let zone = nodes
             .get(&record.primary)
             .and_then(|node| node.label(ZONE_LABEL));
-        let fitting = other_nodes().filter(|node| unfit_reason(node.name()).is_none());
-        let best = fitting.max_by_key(|node| {
-            let can_follow = self.anti_affinity_conflict(nodes, node.name()).is_none();
-            (
-                can_follow,
+        let needs_nfs = self.volumes.iter().any(|volume| is_shared(volume.object));
+        let mut candidates: Vec<_> = nodes.cache.all::<Node>().collect();
+        candidates.retain(|node| node.name() != record.primary);
+        candidates.sort_by_cached_key(|node| {
+            Reverse((
+                self.volumes
+                    .iter()
+                    .any(|volume| volume.is_copied_to(node.name())),
+                needs_nfs && has_nfs(node),
                 node.label(ZONE_LABEL) != zone,
                 self.remaining_bytes(nodes, node),
-            )
+                node.key(),
+            ))
         });
-        if let Some(node) = best {
-            return Ok(node.name().to_owned());
-        }
 
+        let mut crowded = None;
         let mut reasons = Vec::new();
-        for node in other_nodes().take(MAX_EXPLAINED_NODES) {
-            if let Some(reason) = unfit_reason(node.name()) {
-                reasons.push(format!("{}: {reason}", node.name()));
+        for name in candidates.iter().map(|node| node.name()) {
+            let key = (record.group.clone(), name.to_owned());
+            if let Some(reason) = self.unfit_reason(nodes, name) {
+                reasons.push(format!("{name}: {reason}"));
+            } else if nodes.timers.rejected.contains_key(&key) {
+                reasons.push(format!("{name}: the node has failed to take it"));
+            } else {
+                match self.misfit(nodes, name, Cause::Outage) {
+                    None => return Ok(name.to_owned()),
+                    Some(misfit) if misfit.is_excluded => {
+                        reasons.push(format!("{name}: the pods cannot run on the node"));
+                    }
+                    Some(_) => crowded = crowded.or(Some(name)),
+                }
             }
         }
+
+        // A copy on a node without room for the pods is better than no copy.
+        if let Some(name) = crowded {
+            return Ok(name.to_owned());
+        }
+        reasons.sort();
+        reasons.truncate(MAX_EXPLAINED_NODES);
         if reasons.is_empty() {
             Err(Obstacle::SingleNode)
         } else {
@@ -456,10 +412,23 @@ impl Group<'_> {
             .map(|claim| claim.name().to_owned())
     }
 
-    /// Returns why a pod could not follow the volumes to their replica.
+    /// Returns why the group could not move to its replica, however much room that node has.
     fn immovable_reason(&self, nodes: &Nodes) -> Option<String> {
-        let replica = nodes.get(self.record().replica.as_ref()?)?;
-        self.pods().into_iter().find_map(|pod| {
+        let replica = self.record().replica.as_ref()?;
+        for volume in &self.volumes {
+            if let Some(other) = &volume.record.replica
+                && other != replica
+            {
+                return Some(format!(
+                    "the volumes that its pods use still have their replicas on two nodes, \
+                     {replica} and {other}"
+                ));
+            }
+        }
+
+        let mut pods = self.pods();
+        pods.extend(self.template_pods());
+        pods.into_iter().find_map(|pod| {
             let why = if let Some(claim) = self.unreplicated_claim(nodes, pod) {
                 format!("also has the claim {claim}, which has no replica")
             } else if pod
@@ -472,12 +441,10 @@ impl Group<'_> {
                 .any(|source| !is_time_zone_path(&source.path))
             {
                 "has a hostPath volume".to_owned()
-            } else if !can_run(pod, replica) {
-                format!("cannot run on node {}", replica.name())
             } else {
                 return None;
             };
-            Some(format!("pod {} {why}", pod.name()))
+            Some(format!("{} {why}", pod_phrase(pod.name())))
         })
     }
 

@@ -16,12 +16,25 @@ pub(super) fn set_replica(record: &mut Record, replica: Option<&str>) {
         return;
     }
 
-    if let Some(previous) = record.replica.take() {
-        record.former.insert(previous);
-    }
+    record.former.extend(record.replica.take());
+    record.former.extend(record.successor.take());
     if let Some(node) = replica {
         record.former.remove(node);
         record.replica = Some(node.to_owned());
+    }
+    next_epoch(record);
+}
+
+/// Names the node that gets a copy beside the replica, or ends that copy.
+pub(super) fn set_successor(record: &mut Record, successor: Option<&str>) {
+    if record.successor.as_deref() == successor {
+        return;
+    }
+
+    record.former.extend(record.successor.take());
+    if let Some(node) = successor {
+        record.former.remove(node);
+        record.successor = Some(node.to_owned());
     }
     next_epoch(record);
 }
@@ -33,6 +46,7 @@ pub(super) fn set_primary(record: &mut Record, node: &str, takeover: Option<Take
     let source = record.source().to_owned();
     let previous = std::mem::replace(&mut record.primary, node.to_owned());
     record.takeover = takeover;
+    record.former.extend(record.successor.take());
 
     match takeover {
         // The nodes keep their roles, so their reports still count.

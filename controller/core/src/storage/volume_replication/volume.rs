@@ -1,6 +1,8 @@
 //! One replicated volume: what its objects say, and the writes that follow from its next record.
 
-use api_typed::local_volume::{MOVING_FROM, encode, node_of, set_node};
+use std::sync::Arc;
+
+use api_typed::local_volume::{MOVING_FROM, encode, has_full_allocation, node_of, set_node};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_shut_down, is_terminal, node_name};
 use api_typed::replication::{
@@ -15,16 +17,23 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
 use super::nodes::Nodes;
+use super::templates::Template;
 use super::transition::{next_epoch, set_primary, set_replica};
 use crate::framework::cache::Cache;
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
 use crate::storage::binding::claim_of;
+
+/// Assumed disk usage of a thinly provisioned volume. Only the primary knows the real usage. If the
+/// replica turns out not to fit, its node reports the lack of space.
+const THIN_BYTES: u64 = 1 << 30;
 
 /// Volume that is replicated, or should be.
 pub(super) struct Volume<'a> {
     pub object: &'a PersistentVolume,
     /// Pods of its claim that have not finished.
     pub pods: Vec<&'a Pod>,
+    /// Templates from which further pods of its claim are created.
+    pub templates: Vec<Arc<Template>>,
     /// Record on the cached PersistentVolume.
     pub stored: Option<Record>,
     /// Next record.
@@ -102,6 +111,10 @@ impl<'a> Volume<'a> {
                 .map(AsRef::as_ref)
                 .filter(|pod| !is_terminal(pod))
                 .collect(),
+            templates: match claim_of(cache, object) {
+                Some(claim) => nodes.templates.using(&claim.key()),
+                None => Vec::new(),
+            },
             record: stored.clone().unwrap_or_default(),
             request: MoveRequest::of(object),
             wants_replica,
@@ -156,6 +169,19 @@ impl<'a> Volume<'a> {
             .max(storage::capacity_bytes(self.object))
             .unsigned_abs()
             .next_multiple_of(1 << 20)
+    }
+
+    /// Returns the space that a replica needs.
+    pub fn needed_bytes(&self) -> u64 {
+        let capacity = storage::capacity_bytes(self.object).unsigned_abs();
+        let attributes =
+            storage::csi_source(self.object).and_then(|source| source.volume_attributes.as_ref());
+        let is_full = storage::is_block(self.object) || has_full_allocation(attributes);
+        if is_full {
+            capacity
+        } else {
+            capacity.min(THIN_BYTES)
+        }
     }
 
     /// Returns a name that no group has had.
@@ -275,6 +301,9 @@ impl<'a> Volume<'a> {
             json!({"metadata": {"annotations": {RECORD: record, MOVE_REQUEST: next_request}}});
         for key in ended_requests {
             body["metadata"]["annotations"][key] = Value::Null;
+        }
+        if let Some(number) = self.check_for_successor(nodes) {
+            body["metadata"]["annotations"][CHECK_REQUEST] = json!(number.to_string());
         }
         if node_of(self.object) != Some(self.record.primary.as_str()) {
             set_node(&mut body["spec"], nodes.get(&self.record.primary)?);

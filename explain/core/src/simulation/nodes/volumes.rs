@@ -73,6 +73,8 @@ fn reports(node: &Node, now: Timestamp) -> Map<String, Value> {
             epoch: record.epoch,
             file,
             is_current,
+            // Without this state, the controller replaces a replica at once.
+            successor: None,
             fence,
             promoted_cut,
             ..known.clone()
