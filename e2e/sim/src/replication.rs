@@ -340,8 +340,12 @@ impl ReplicatingNode {
                 && let Some(peer) = state.sends_to()
                 && let Some(content) = volume.content(self.name)
             {
-                let key = (state.record().group.clone(), peer.to_owned());
-                cuts.entry(key).or_default().push((volume.clone(), content));
+                for peer in [peer].into_iter().chain(state.successor()) {
+                    let key = (state.record().group.clone(), peer.to_owned());
+                    cuts.entry(key)
+                        .or_default()
+                        .push((volume.clone(), content.clone()));
+                }
             }
         }
         cuts
@@ -387,6 +391,9 @@ impl ReplicatingNode {
         for (volume, content) in cut {
             if let Some(state) = agent.states.get_mut(volume.name) {
                 state.handle_acknowledgement(peer, cut_at, self.now());
+                if state.successor() == Some(peer) {
+                    continue;
+                }
             }
             agent.copied.insert(volume.name, (peer, content));
         }

@@ -15,12 +15,15 @@
 //! [`ReplicatedVolume::access`]. Only then does it report, or take a step.
 
 pub mod assignments;
+mod successor;
 pub mod usability;
 
 use std::time::Duration;
 
 use api_typed::replication::{Assignment, Fence, File, LEASE, MAX_LAG, Record, Report, Takeover};
 use serde::{Deserialize, Serialize};
+
+use self::successor::SuccessorCopy;
 
 use self::usability::Usability;
 
@@ -106,6 +109,7 @@ pub struct ReplicatedVolume {
     missing_since: Option<Duration>,
     /// Last time at which this node had no file for pods. `None` if it has been the primary since.
     empty_at: Option<Duration>,
+    successor_copy: SuccessorCopy,
     usability: Usability,
 }
 
@@ -139,6 +143,7 @@ impl ReplicatedVolume {
             is_current: false,
             missing_since: None,
             empty_at: None,
+            successor_copy: SuccessorCopy::default(),
         }
     }
 
@@ -158,6 +163,9 @@ impl ReplicatedVolume {
         let record = &assignment.record;
         if record.epoch != self.record().epoch {
             self.saved.fence = Fence::Off;
+        }
+        if record.successor != self.record().successor {
+            self.successor_copy = SuccessorCopy::default();
         }
         if (record.source(), record.target()) != (self.record().source(), self.record().target()) {
             self.cut_at = None;
@@ -184,6 +192,16 @@ impl ReplicatedVolume {
         self.record().target()
     }
 
+    /// Returns the node to which this node should send cuts beside those for the replica.
+    pub fn successor(&self) -> Option<&str> {
+        self.sends_to().and(self.record().successor.as_deref())
+    }
+
+    /// Records that a cut for the successor has failed.
+    pub fn handle_successor_failure(&mut self, now: Duration) {
+        self.successor_copy.handle_failure(now);
+    }
+
     /// Returns whether this node receives the cuts.
     pub fn is_target(&self) -> bool {
         self.record().target() == Some(self.node.as_str())
@@ -204,6 +222,8 @@ impl ReplicatedVolume {
         if self.sends_to() == Some(peer) {
             self.cut_at = self.cut_at.max(Some(cut_at));
             self.is_current |= now.saturating_sub(cut_at) <= CURRENT_LAG;
+        } else if self.successor() == Some(peer) {
+            self.successor_copy.handle_acknowledgement(cut_at);
         }
     }
 
@@ -244,6 +264,7 @@ impl ReplicatedVolume {
     /// once a second. `can_fence` means that the cluster has enough servers, and that the kernel
     /// can isolate all pods of the volume.
     pub fn handle_tick(&mut self, can_fence: bool, now: Duration) {
+        self.successor_copy.handle_tick(now);
         self.is_current &= self.lag(now).is_some_and(|lag| lag < MAX_LAG);
 
         let is_wanted = self.wants_fence() && can_fence;
@@ -345,6 +366,9 @@ impl ReplicatedVolume {
                 files.replica
             },
             is_current: self.is_current && !self.usability.has_failed(),
+            successor: self
+                .successor()
+                .map(|_| self.successor_copy.state(self.cut_at)),
             fence: self.saved.fence,
             has_returned_lease: self.record().is_lease_revoked
                 && self.record().source() != self.node,
@@ -474,6 +498,28 @@ mod tests {
             [50, 52, 53].map(|seconds| primary.handle_file(File::Missing, at(seconds))),
             [false, false, true]
         );
+    }
+
+    #[test]
+    fn successor_grants_no_lease_and_only_lasting_failures_are_reported() {
+        use api_typed::replication::SuccessorState::{Copying, Current, Failing};
+
+        let mut primary = node("a");
+        let mut moving = assignment(2, ["a", "b"], None);
+        moving.record.successor = Some("c".into());
+        primary.handle_assignment(moving);
+        primary.handle_acknowledgement("b", at(20), at(20));
+        primary.handle_tick(true, at(20));
+
+        primary.handle_acknowledgement("c", at(1), at(21));
+        primary.handle_successor_failure(at(22));
+        assert_eq!(primary.report(VOLUME).successor, Some(Copying));
+        primary.handle_successor_failure(at(37));
+        assert_eq!(primary.report(VOLUME).successor, Some(Failing));
+
+        primary.handle_acknowledgement("c", at(40), at(40));
+        assert_eq!(primary.report(VOLUME).successor, Some(Current));
+        assert_eq!(primary.access(), Access::Leased(Some(at(50))));
     }
 
     #[test]

@@ -197,6 +197,7 @@ impl Reconciler {
             }
             reports.insert(name.clone(), report);
         }
+        self.update_successors(&assignments);
         self.update_senders(&assignments, &reports);
 
         self.wake_waiting_pods(&assignments, &reports);
@@ -336,6 +337,20 @@ impl Reconciler {
             Source::open(&node.config.data_dir, id)?.forget()
         } else {
             Ok(())
+        }
+    }
+
+    /// Records the writes of each volume a second time, for as long as its replica has a successor.
+    fn update_successors(&self, assignments: &Assignments) {
+        let volumes = self.replication.volumes.lock().clone();
+        for (name, state) in &assignments.volumes {
+            if let Some(volume) = volumes.get(name)
+                && let Err(error) = volume
+                    .source
+                    .set_successor(state.successor(), state.sends_to())
+            {
+                tracing::warn!(%error, name, "cannot start the next replica, will retry");
+            }
         }
     }
 

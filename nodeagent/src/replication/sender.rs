@@ -1,5 +1,7 @@
 //! Sends the cuts of one group of volumes, on a thread of its own.
 
+mod successor;
+
 use std::io::{self, ErrorKind};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
@@ -95,6 +97,10 @@ impl Drop for Sender {
 impl Task {
     /// Sends cuts until the sender is finished or cancelled, with a backoff after failures.
     fn run(&self) {
+        if self.group.is_successor {
+            return self.run_for_successor();
+        }
+
         let mut connection = None;
         let mut backoff = MIN_BACKOFF;
         loop {

@@ -57,6 +57,8 @@ pub struct Group {
     pub address: Option<IpAddr>,
     /// Whether the peer waits for the last writes in order to become the primary.
     pub is_switchover: bool,
+    /// Whether the peer is the successor of the replica.
+    pub is_successor: bool,
     /// Names of the volumes.
     pub volumes: BTreeSet<String>,
 }
@@ -197,10 +199,35 @@ impl Assignments {
                     peer: peer.to_owned(),
                     address: *peer_address,
                     is_switchover,
+                    is_successor: false,
                     volumes: BTreeSet::new(),
                 };
                 let has_cut = state.cut_at.is_some();
                 let key = (&record.group, peer, has_cut);
+                let group = groups.entry(key).or_insert(empty_group);
+                group.volumes.insert(name.clone());
+            }
+        }
+        groups
+            .into_values()
+            .chain(self.successor_groups(has_file))
+            .collect()
+    }
+
+    fn successor_groups(&self, has_file: &dyn Fn(&str) -> bool) -> Vec<Group> {
+        let mut groups = BTreeMap::new();
+        for (name, state) in &self.volumes {
+            if let Some(peer) = state.successor()
+                && has_file(name)
+            {
+                let empty_group = Group {
+                    peer: peer.to_owned(),
+                    address: state.saved.assignment.successor_address,
+                    is_switchover: false,
+                    is_successor: true,
+                    volumes: BTreeSet::new(),
+                };
+                let key = (&state.record().group, peer);
                 let group = groups.entry(key).or_insert(empty_group);
                 group.volumes.insert(name.clone());
             }
