@@ -1,3 +1,5 @@
+mod failover;
+
 use api::component::storage::PROVISIONED_BY;
 use api_typed::heartbeat::SilenceReport;
 use api_typed::local_volume::{MOVING_FROM, SPACE, encode, node_of};
