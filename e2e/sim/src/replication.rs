@@ -11,12 +11,14 @@ use std::time::Duration;
 use api_typed::local_volume::{SPACE, Space, encode};
 use api_typed::object::ObjectKey;
 use api_typed::replication::{
-    Assignment, CUT_INTERVAL, Fence, File, Problem, REPORT_PREFIX, Reason, Report, Takeover,
+    Assignment, CUT_INTERVAL, Fault, Fence, File, Problem, REPORT_PREFIX, Reason, Report, Takeover,
+    Unusable,
 };
 use apiserver_core::User;
 use client_core::object::RestMapping;
 use client_core::writes::PatchType;
 use k8s_openapi::api::core::v1::Node;
+use nodeagent_core::replication::usability::Probe;
 use nodeagent_core::replication::{Access, Files, ReplicatedVolume, Saved, Step};
 use serde_json::{Map, Value, json};
 
@@ -33,6 +35,15 @@ const TICK: Time = 500 * MS;
 
 /// Contents of the volumes of a group at one time.
 type Cut = Vec<(Rc<ReplicatedFiles>, Content)>;
+
+/// Fault that makes the volumes of a node unusable until its next boot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageFault {
+    /// The disk returns errors. Neither the pod nor the agent can write.
+    Disk,
+    /// The agent cannot open the file of the first volume, but a running pod still writes to it.
+    File,
+}
 
 /// Node that may have the volumes or their replicas.
 pub struct ReplicatingNode {
@@ -54,6 +65,7 @@ pub struct ReplicatingNode {
 struct Kernel {
     booted_at: Time,
     is_pod_running: bool,
+    fault: Option<StorageFault>,
     /// Monotonic time until which each volume lets the pod use the network.
     leases: BTreeMap<&'static str, Duration>,
 }
@@ -171,6 +183,46 @@ impl ReplicatingNode {
         };
     }
 
+    /// Begins a fault, unless the node has a fault already.
+    pub fn inject(&self, fault: StorageFault) {
+        self.kernel.borrow_mut().fault.get_or_insert(fault);
+    }
+
+    /// Returns the fault that only a reboot ends.
+    pub fn fault(&self) -> Option<StorageFault> {
+        self.kernel.borrow().fault
+    }
+
+    fn probe(&self, volume: &str) -> Probe {
+        let is_unusable = match self.fault() {
+            Some(StorageFault::Disk) => true,
+            Some(StorageFault::File) => volume == self.volumes[0].name,
+            None => false,
+        };
+        Probe {
+            is_in_use: self.kernel.borrow().is_pod_running,
+            unusable: is_unusable.then(|| Unusable {
+                fault: Fault::Disk,
+                message: "its file cannot be read".to_owned(),
+            }),
+        }
+    }
+
+    /// Writes the assignments. Returns whether they are on the disk.
+    fn save(&self, agent: &Agent) -> bool {
+        let saved: BTreeMap<&'static str, Value> = agent
+            .states
+            .iter()
+            .map(|(name, state)| (*name, json!(state.saved())))
+            .collect();
+        if self.fault() == Some(StorageFault::Disk) {
+            return *self.saved.borrow() == saved;
+        }
+
+        *self.saved.borrow_mut() = saved;
+        true
+    }
+
     fn files(&self, agent: &Agent, volume: &ReplicatedFiles) -> Files {
         let target = agent
             .states
@@ -201,17 +253,27 @@ impl ReplicatingNode {
         if let Some(node) = &listed {
             self.handle_node(agent, node, now);
         }
+        for (volume, state) in &mut agent.states {
+            state.handle_probe(self.probe(volume));
+        }
+        let has_failed = agent
+            .states
+            .values()
+            .any(|state| state.unusable().is_some());
         for state in agent.states.values_mut() {
+            state.update_offer(has_failed, now);
             // A restarted agent keeps a promise while no server answers, but makes none.
             let can_fence = listed.is_some() || state.saved().fence != Fence::Off;
             state.handle_tick(can_fence, now);
         }
 
-        *self.saved.borrow_mut() = agent
-            .states
-            .iter()
-            .map(|(name, it)| (*name, json!(it.saved())))
-            .collect();
+        // A promise that cannot be saved is released.
+        let is_saved = self.save(agent);
+        if !is_saved {
+            for state in agent.states.values_mut() {
+                state.handle_tick(false, now);
+            }
+        }
         self.enforce_access(agent);
         self.start_or_stop_pod(agent, now);
 
@@ -223,16 +285,22 @@ impl ReplicatingNode {
             if let Some(step) = state.next_step(self.files(agent, volume), now) {
                 let is_busy = self.kernel.borrow().is_pod_running
                     && matches!(step, Step::Demote | Step::KeepVolume);
-                if !is_busy {
+                if !is_busy && self.fault().is_none() {
                     volume.execute(self.name, step, state.record());
                 }
             }
 
-            let problem = Problem {
-                reason: Reason::Unreachable,
-                message: "the cut has failed".to_owned(),
+            let reason = if !is_saved || state.unusable().is_some() {
+                Some(Reason::Failed)
+            } else if agent.has_cut_failed && state.sends_to().is_some() {
+                Some(Reason::Unreachable)
+            } else {
+                None
             };
-            let problem = (agent.has_cut_failed && state.sends_to().is_some()).then_some(problem);
+            let problem = reason.map(|reason| Problem {
+                reason,
+                message: "the volume is not copied".to_owned(),
+            });
             let report = Report {
                 problem,
                 ..state.report(self.files(agent, volume))
@@ -292,6 +360,7 @@ impl ReplicatingNode {
             .volumes
             .iter()
             .all(|volume| volume.files(self.name).has_volume)
+            && kernel.fault.is_none()
             && agent.states.values().all(|state| state.may_mount(now))
         {
             self.sim()
@@ -363,7 +432,7 @@ impl ReplicatingNode {
                 .get(volume.name)
                 .is_some_and(|state| state.accepts(peer, volume.files(self.name)))
         });
-        if !is_accepted {
+        if !is_accepted || self.fault().is_some() {
             return false;
         }
         if cut
@@ -406,7 +475,8 @@ async fn run_pod(node: Rc<ReplicatingNode>) {
         node.sim().sleep(TICK).await;
         let now = node.now();
         let kernel = node.kernel.borrow();
-        if kernel.is_pod_running && kernel.leases.values().all(|until| now < *until) {
+        let can_write = kernel.is_pod_running && kernel.fault != Some(StorageFault::Disk);
+        if can_write && kernel.leases.values().all(|until| now < *until) {
             node.volumes
                 .iter()
                 .for_each(|volume| volume.write(node.name));
@@ -444,7 +514,8 @@ async fn send_cuts(node: Rc<ReplicatingNode>, nodes: Vec<Rc<ReplicatingNode>>) {
             let Some(peer) = nodes.iter().find(|it| it.name == name) else {
                 continue;
             };
-            if transmit(&node, peer).await
+            if node.fault().is_none()
+                && transmit(&node, peer).await
                 && peer.receive(node.name, &cut)
                 && transmit(peer, &node).await
             {

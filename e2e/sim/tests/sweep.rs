@@ -81,6 +81,12 @@ fn replicated_volumes_fail_over_and_switch_over() {
     sweep(Level::Replication, 0..2, 1);
 }
 
+/// These seeds fail the disk of the primary, fail a file, and let the primary forget its handover.
+#[test]
+fn unusable_volumes_are_handed_over() {
+    sweep(Level::Replication, 8..11, 1);
+}
+
 /// `ORLOP_PLAN_SEEDS=10000` runs more seeds, from `ORLOP_PLAN_FIRST_SEED` on. At most one in a thousand may differ.
 #[test]
 fn plans_predict_the_simulated_cluster() {

@@ -269,11 +269,14 @@ impl ReplicatedFiles {
             span / MS
         );
         match record.takeover {
-            Some(Takeover::Forced) => _ = state.abandoned.insert(state.primary),
-            Some(Takeover::Failover) if span > MAX_LEASE => {
+            // After a returned lease, the rules of a failover still hold.
+            Some(Takeover::Forced) if !record.is_lease_revoked => {
+                _ = state.abandoned.insert(state.primary)
+            }
+            Some(Takeover::Failover | Takeover::Forced) if span > MAX_LEASE => {
                 self.report("failover-loses-one-lease", &message)
             }
-            Some(Takeover::Failover) => {}
+            Some(Takeover::Failover | Takeover::Forced) => {}
             _ if !lost.is_empty() => self.report("switchover-loses-nothing", &message),
             _ => {}
         }

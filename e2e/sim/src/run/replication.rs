@@ -26,7 +26,7 @@ use crate::csi_driver::VOLUMES;
 use crate::event_loop::{ProcessId, SECOND, Sim, Time};
 use crate::faults::{self, Fault, FaultTargets};
 use crate::network::HostId;
-use crate::replication::ReplicatingNode;
+use crate::replication::{ReplicatingNode, StorageFault};
 use crate::run::Options;
 
 /// Names of the nodes that a cluster may have. The volumes begin on the first one.
@@ -35,6 +35,8 @@ const NODES: [&str; 5] = ["node-1", "node-2", "node-3", "node-4", "node-5"];
 const NAMES: [&str; 2] = ["data", "log"];
 /// Time within which a single fault must lead to its takeover. The slowest one waits for 50 and then for 40 seconds.
 const TAKEOVER_TIME: Time = 130 * SECOND;
+/// Time within which a primary must hand over volumes that it cannot use.
+const HANDOVER_TIME: Time = 15 * SECOND;
 /// Time that the cluster has to recover after a round.
 const RECOVERY_TIME: Time = 600 * SECOND;
 /// Maximum age of the last write in a replica that is current.
@@ -61,6 +63,11 @@ enum Disruption {
     Reboot(Role),
     /// The primary loses power, and boots without a network.
     IsolatedReboot,
+    /// The node cannot use its volumes, but keeps running.
+    Storage(Role, StorageFault),
+    /// The disk of the primary fails, so it forgets its handover in a reboot. It then reaches only
+    /// the replica, which learns of the handover late.
+    ForgottenHandover,
     /// Two of the three servers lose power.
     NoQuorum,
     /// The node is cordoned, and its pod waits for another one.
@@ -79,7 +86,7 @@ enum Role {
 }
 
 /// All disruptions, and whether each leads to a takeover by itself.
-const DISRUPTIONS: [(Disruption, bool); 19] = [
+const DISRUPTIONS: [(Disruption, bool); 23] = [
     (Disruption::Isolation(Role::Primary), true),
     (Disruption::Drain(Role::Primary), true),
     (Disruption::NoServer(Role::Primary), true),
@@ -88,6 +95,13 @@ const DISRUPTIONS: [(Disruption, bool); 19] = [
     (Disruption::Move, true),
     (Disruption::PowerCut(Role::Primary), true),
     (Disruption::Adopt, true),
+    (Disruption::Storage(Role::Primary, StorageFault::Disk), true),
+    (Disruption::Storage(Role::Primary, StorageFault::File), true),
+    (Disruption::ForgottenHandover, true),
+    (
+        Disruption::Storage(Role::Replica, StorageFault::Disk),
+        false,
+    ),
     (Disruption::NoPeer, false),
     (Disruption::NoQuorum, false),
     (Disruption::OneWay(Role::Primary), false),
@@ -130,6 +144,15 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let end = sim.now() + options.duration * SECOND;
     let (disruption, causes_takeover) = DISRUPTIONS[options.seed as usize % DISRUPTIONS.len()];
     scenario.disrupt(disruption);
+    if matches!(disruption, Disruption::Storage(Role::Primary, _)) {
+        scenario.wait(HANDOVER_TIME);
+        if scenario.volumes[0].primary() == NODES[0] {
+            sim.report_violation(
+                "volume-moves",
+                format!("the handover is late after {disruption:?}"),
+            );
+        }
+    }
     if !scenario.wait_for_takeover(NODES[0]) && causes_takeover {
         sim.report_violation(
             "volume-moves",
@@ -351,6 +374,8 @@ impl Scenario {
                 self.partition(self.node(Role::Primary)?, &hosts);
                 self.disrupt(Disruption::Reboot(Role::Primary))?;
             }
+            Disruption::Storage(role, fault) => self.node(role)?.inject(fault),
+            Disruption::ForgottenHandover => self.forget_handover(&server_hosts)?,
             Disruption::NoQuorum => servers
                 .iter()
                 .skip(self.sim.index(2))
@@ -372,6 +397,24 @@ impl Scenario {
                 Some(self.node(Role::Primary)?.name),
             ),
         }
+        Some(())
+    }
+
+    /// Plays [`Disruption::ForgottenHandover`].
+    fn forget_handover(&self, servers: &[HostId]) -> Option<()> {
+        let primary = self.node(Role::Primary)?;
+        let replica = self.node(Role::Replica)?;
+        self.partition(replica, servers);
+        primary.inject(StorageFault::Disk);
+        self.wait(5 * SECOND);
+
+        self.partition(primary, servers);
+        primary.cut_power();
+        primary.start(&self.nodes);
+        self.wait(10 * SECOND);
+
+        self.targets.cluster.network.heal();
+        self.partition(primary, servers);
         Some(())
     }
 
@@ -425,7 +468,12 @@ impl Scenario {
         self.sim.kill(self.injector);
         self.injector = self.sim.new_process();
         faults::heal(&self.targets);
-        self.nodes.iter().for_each(|node| node.start(&self.nodes));
+        for node in &self.nodes {
+            if node.fault().is_some() {
+                node.cut_power();
+            }
+            node.start(&self.nodes);
+        }
 
         let end = self.sim.now() + RECOVERY_TIME;
         while self.sim.violation().is_none() {
