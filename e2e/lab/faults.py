@@ -149,6 +149,18 @@ def fail_disk(host: Host) -> None:
         disks.discard_unsynced(disks.open_directory(stack, _mounted_disk(host)))
 
 
+def turn_disk_read_only(host: Host) -> None:
+    """Makes the file system on the disk of a host read-only until the next boot, as errors do."""
+    disk = _mounted_disk(host)
+    host.run("mount", "-o", "remount,errors=remount-ro", host.data)
+    disks.trigger_error(disk)
+
+
+def stop_file_system(mount_point: Path) -> None:
+    """Makes the file system of a volume record an error, which turns it read-only."""
+    disks.trigger_error(mount_point)
+
+
 def sync_wrapper(host: Host) -> list[Path]:
     """Returns the words before a command that make it subject to `slow_disk`. Needs cc."""
     program = host.lab.directory / "slow_disk"

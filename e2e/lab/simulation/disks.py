@@ -81,6 +81,15 @@ def discard_unsynced(file_system: int) -> None:
     fcntl.ioctl(file_system, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
 
 
+def trigger_error(directory: Path) -> None:
+    """Makes the ext4 file system on a loop device act as if it had found damage."""
+    number = directory.stat().st_dev
+    device = Path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}").resolve().name
+    if not device.startswith("loop"):
+        raise ValueError(f"{directory} is on {device}, which is no loop device")
+    Path("/sys/fs/ext4", device, "trigger_fs_error").write_text("injected by a test")
+
+
 def thaw(file_systems: Iterable[int]) -> None:
     """Thaws the file systems that are frozen. Until then, their writers cannot be killed."""
     for file_system in file_systems:
