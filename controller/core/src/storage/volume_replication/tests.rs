@@ -1,11 +1,12 @@
 mod failover;
+mod placement;
 
 use api::component::storage::PROVISIONED_BY;
 use api_typed::heartbeat::SilenceReport;
 use api_typed::local_volume::{MOVING_FROM, SPACE, encode, node_of};
 use api_typed::replication::{
     ASSIGNMENT_PREFIX, Assignment, FAILOVER, Fence, File, MOVE_REQUEST, Obstacle, RECORD,
-    REPLICATE, REPORT_PREFIX, Record, Report, Takeover,
+    REPLICATE, REPORT_PREFIX, Record, Report, SuccessorState, Takeover,
 };
 use serde_json::{Value, json};
 
@@ -31,7 +32,10 @@ impl Fixture {
                 capacity_bytes: gib << 30,
                 available_bytes: gib << 30,
             });
-            let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            let status = json!({
+                "conditions": [{"type": "Ready", "status": "True"}],
+                "allocatable": {"pods": "110", "memory": "4Gi"},
+            });
             cluster.put(
                 "nodes",
                 json!({
@@ -85,11 +89,12 @@ impl Fixture {
             .inspect(|record| assert_eq!(node_of(&volume), Some(record.primary.as_str())))
     }
 
-    /// Returns primary, replica, former nodes and phase, which all volumes must agree on.
+    /// Returns primary, replica, successor, former nodes and phase, which all volumes must agree on.
     fn state(&self) -> String {
         let states = self.volumes.iter().map(|name| {
             let record = self.record(name).unwrap();
             let mut words = vec![record.primary, record.replica.unwrap_or("-".into())];
+            words.extend(record.successor.map(|node| format!(">{node}")));
             words.extend(record.former.iter().map(|node| format!("({node})")));
             words.extend(record.takeover.map(|takeover| format!("{takeover:?}")));
             words.extend(record.is_standby.then(|| "standby".to_owned()));
@@ -114,6 +119,7 @@ impl Fixture {
                 file,
                 fence,
                 is_current: true,
+                successor: Some(SuccessorState::Current),
                 promoted_cut,
                 ..Report::default()
             };
@@ -125,6 +131,23 @@ impl Fixture {
             );
         }
         self.cluster.settle();
+    }
+
+    /// Makes a successor the replica of the primary `a`, and reports for the epoch after that.
+    fn complete_copy(&mut self, successor: &str) {
+        for _ in 0..2 {
+            self.report(successor, File::Replica, Fence::Off);
+            self.report("a", File::Volume, Fence::Off);
+        }
+    }
+
+    fn begin_removal(&mut self, node: &str) {
+        let metadata = json!({"annotations": {LEAVING: "true"}});
+        self.patch(
+            "nodes",
+            node,
+            json!({"metadata": metadata, "spec": {"unschedulable": true}}),
+        );
     }
 
     fn patch(&mut self, plural: &str, name: &str, patch: Value) {
@@ -267,6 +290,9 @@ fn replica_that_is_no_standby_takes_over_only_on_request() {
 fn switchover_moves_the_replica_first_and_waits_for_the_last_cut() {
     let mut fixture = Fixture::new(&["v", "w"]);
     fixture.request(json!({"to": "c"}));
+    assert_eq!(fixture.state(), "a b >c");
+    fixture.report("c", File::Replica, Fence::Off);
+    fixture.report("a", File::Volume, Fence::Off);
     assert_eq!(fixture.state(), "a c (b)");
     fixture.report("c", File::Replica, Fence::Off);
     fixture.report("b", File::Missing, Fence::Off);
@@ -360,11 +386,11 @@ fn replica_is_replaced_only_while_the_primary_has_the_volume() {
     fixture.set_ready("b", "Unknown");
     assert_eq!(fixture.wait(600), "a b standby");
     fixture.report("a", File::Volume, Fence::On);
-    assert_eq!(fixture.state(), "a c (b)");
+    assert_eq!(fixture.state(), "a b >c");
 
     // The node never reports, and no other one is left.
     fixture.report("a", File::Volume, Fence::Off);
-    assert_eq!(fixture.wait(120), "a c (b)");
+    assert_eq!(fixture.wait(120), "a b (c)");
     fixture.set_ready("b", "True");
     assert_eq!(fixture.state(), "a b (c)");
 }
@@ -373,8 +399,9 @@ fn replica_is_replaced_only_while_the_primary_has_the_volume() {
 fn replaced_replica_is_not_deleted_while_the_primary_is_lost() {
     let mut fixture = Fixture::new(&["v"]);
     fixture.set_ready("b", "Unknown");
-    assert_eq!(fixture.wait(600), "a c (b)");
-    fixture.report("c", File::Replica, Fence::Off);
+    assert_eq!(fixture.wait(600), "a b >c");
+    fixture.complete_copy("c");
+    assert_eq!(fixture.state(), "a c (b)");
     fixture.set_ready("a", "Unknown");
     fixture.set_ready("b", "True");
     assert_eq!(
@@ -393,10 +420,10 @@ fn replaced_replica_is_not_deleted_while_the_primary_is_lost() {
 fn replaced_replica_stays_until_the_next_one_is_complete_or_none_is_wanted() {
     for is_turned_off in [false, true] {
         let mut fixture = Fixture::new(&["v"]);
-        fixture.patch("nodes", "b", json!({"spec": {"unschedulable": true}}));
+        fixture.begin_removal("b");
         fixture.report("a", File::Volume, Fence::Off);
         fixture.report("c", File::Partial, Fence::Off);
-        assert_eq!(fixture.state(), "a c (b)");
+        assert_eq!(fixture.state(), "a b >c");
         assert_eq!(
             fixture.assignment("b", "v").unwrap().record.target(),
             Some("b")
@@ -406,7 +433,7 @@ fn replaced_replica_stays_until_the_next_one_is_complete_or_none_is_wanted() {
             fixture.annotate(CLAIMS, REPLICATE, json!("false"));
             fixture.report("a", File::Volume, Fence::Off);
         } else {
-            fixture.report("c", File::Replica, Fence::Off);
+            fixture.complete_copy("c");
         }
         assert!(
             fixture
@@ -417,17 +444,6 @@ fn replaced_replica_stays_until_the_next_one_is_complete_or_none_is_wanted() {
                 .contains("b")
         );
     }
-}
-
-#[test]
-fn previous_replica_can_take_over_during_the_first_copy_to_the_next_one() {
-    let mut fixture = Fixture::new(&["v", "w"]);
-    fixture.request(json!({"to": "c"}));
-    fixture.report("c", File::Partial, Fence::Off);
-    fixture.set_ready("a", "Unknown");
-    fixture.request(json!({"to": "b", "abandon": "a"}));
-    assert_eq!(fixture.state(), "b c (a) Forced");
-    assert_eq!(fixture.assignment("b", "w").unwrap().record.primary, "b");
 }
 
 #[test]
@@ -612,6 +628,9 @@ fn anti_affinity_moves_the_replica_and_keeps_the_volume_in_a_drain() {
             node,
             json!({"metadata": {"labels": {"host": node}}}),
         );
+        fixture.report("a", File::Volume, Fence::Off);
+        fixture.wait(30);
+        fixture.complete_copy("c");
         assert_eq!(fixture.record("v").unwrap().replica.as_deref(), Some("c"));
     }
 
