@@ -184,6 +184,10 @@ impl Node {
 
     /// Sends a cut, and returns the number of bytes.
     fn cut(&self, to: &Self) -> io::Result<u64> {
+        Self::cut_group(&Vec::from_iter(&self.sources), "peer", to)
+    }
+
+    fn cut_group(group: &[&Source], peer: &str, to: &Self) -> io::Result<u64> {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         std::thread::scope(|scope| {
             scope.spawn(move || {
@@ -191,10 +195,9 @@ impl Node {
                 serve(&mut theirs, to)
             });
             let mut stream = Counted(ours, 0, to.limit);
-            let group: Vec<_> = self.sources.iter().collect();
             send_cut(
-                &group,
-                "peer",
+                group,
+                peer,
                 &mut stream,
                 &Freezer::default(),
                 &AtomicBool::new(false),
@@ -229,6 +232,27 @@ impl Drop for Node {
                 .unwrap()
         });
     }
+}
+
+#[test]
+#[ignore = "needs root, loop devices, tracefs"]
+fn successor_is_copied_beside_the_replica_and_replaces_it_without_a_comparison() {
+    let [a, b] = Node::pair(Content::Ext4, 1, 16);
+    let c = Node::new(Content::Ext4, 1);
+    let source = &a.sources[0];
+    source.set_successor(Some("next"), Some("peer")).unwrap();
+    Node::cut_group(&[&source.for_successor("next").unwrap()], "next", &c).unwrap();
+
+    // Only the replica gets these writes before the roles change.
+    a.write(0, MIB);
+    a.release(0);
+    a.cut(&b).unwrap();
+    assert!(a.is_equal(&b) && !a.is_equal(&c));
+
+    source.set_successor(None, Some("next")).unwrap();
+    Node::cut_group(&[source], "next", &c).unwrap();
+    assert!(a.is_equal(&c) && source.for_successor("next").is_none());
+    assert_eq!(a.take_logged_cause(), Some(Cause::NewReplica));
 }
 
 #[test]
