@@ -24,7 +24,6 @@ MAX_OUTAGE_SECONDS = 10
 
 def test_drain(labs: Labs) -> None:
     """A drain loses no commit, interrupts for at most 10 s, and leaves a replica on the node."""
-    # With a third node, the replica leaves a cordoned node; see `test_cordon` in test_slow_link.py.
     lab = labs.lan(2, disk_mib=DISK_MIB)
     entry, other = lab.hosts
     cluster = install([entry], lab.hosts)

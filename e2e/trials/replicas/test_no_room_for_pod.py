@@ -3,13 +3,9 @@
 See lvm-localpv#182 and local-path-provisioner#476.
 """
 
-import time
-
-import pytest
-
 from lab import manifests
 from lab.cluster import Cluster, Namespace
-from lab.waiting import eventually
+from trials.replicas.claims import wait_for_finding
 from trials.replicas.workloads import start_on, start_workload
 
 
@@ -21,10 +17,6 @@ def most_of_the_memory(cluster: Cluster) -> str:
     return f"{int(number) * 6 // 10}{unit}"
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="The placement of replicas copies only some rules of the scheduler, and not requests.",
-)
 def test_no_room_for_pod(cluster: Cluster, namespace: Namespace) -> None:
     """The application runs after a drain, because one of the other nodes has room for it."""
     large = {"resources": {"requests": {"memory": most_of_the_memory(cluster)}}}
@@ -33,11 +25,9 @@ def test_no_room_for_pod(cluster: Cluster, namespace: Namespace) -> None:
     neighbour = manifests.deployment("neighbour", manifests.pod_spec(manifests.SLEEP, large))
     start_on(namespace, replica, "neighbour", neighbour)
 
-    # The controller gets time to choose another node for the replica.
-    time.sleep(10)
-    workload.claim.wait_until_protected()
-    result = cluster.orlop("drain", "node-1", "--ignore-daemonsets", check=False)
+    assert "Insufficient memory" in wait_for_finding(cluster, "FailoverBlocked")
 
-    for attempt in eventually(40, interval=5):
-        with attempt:
-            assert workload.running_pod(), f"{result}\n{workload.describe()}"
+    (empty,) = {"node-2", "node-3"} - {replica}
+    workload.claim.wait_until_protected(replica=empty)
+    cluster.orlop("drain", "node-1", "--ignore-daemonsets")
+    workload.wait_for_pod(empty)

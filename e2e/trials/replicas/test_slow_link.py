@@ -23,10 +23,6 @@ done
 """
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="A cordon ends the updates of a replica at once, before its successor is complete.",
-)
 def test_cordon(lab: Lab) -> None:
     """A short cordon of the replica's node leaves the volume protected."""
     server, primary, _ = lab.hosts
@@ -46,6 +42,10 @@ def test_cordon(lab: Lab) -> None:
         for attempt in eventually(30, interval=3):
             with attempt:
                 assert replica_file.row() == "after", workload.claim.describe()
+
+    record = workload.claim.replication().record
+    assert record["replica"] == replica.name
+    assert "successor" not in record
 
 
 @pytest.mark.xfail(

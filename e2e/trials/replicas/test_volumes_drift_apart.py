@@ -6,8 +6,6 @@ A drain comes before the first run of the job (external-storage#380).
 import time
 from pathlib import Path
 
-import pytest
-
 from lab.hosts import Lab
 from lab.installation import install
 from trials.images.builds import create_project
@@ -36,10 +34,6 @@ SPACE_REPORT_SECONDS = 20
 
 
 @needs_e2fsprogs
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="Volumes are grouped by the pods that exist, not by the templates of workloads.",
-)
 def test_volumes_drift_apart(lab: Lab, work: Path) -> None:
     """Volumes that one service needs stay on one node, so the unchanged project still deploys."""
     cluster = install(lab.hosts[:1], lab.hosts)
