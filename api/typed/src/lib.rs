@@ -39,6 +39,7 @@ pub mod pod;
 pub mod pod_failure;
 pub mod pod_identity;
 pub mod preview;
+pub mod protection;
 pub mod pull_secrets;
 pub mod reboot;
 pub mod replica_set;

@@ -1,8 +1,10 @@
 //! Accessors for nodes.
 
+use api::component::taints::NO_SCHEDULE;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use crate::condition::HasConditions as _;
+use crate::object::Object as _;
 
 /// Condition of a Node whose agent runs, but whose disk hangs or whose proxy lags (ADR 095).
 pub const STALLED_CONDITION: &str = "Stalled";
@@ -31,6 +33,26 @@ pub fn is_node_ready(node: &Node) -> bool {
 /// Returns whether a taint follows from a condition of its node, and ends with that condition.
 pub fn is_condition_taint(key: &str) -> bool {
     key.starts_with("node.kubernetes.io/") || key == STALLED_TAINT
+}
+
+/// Returns why a node takes no ordinary pods for the time being: a cordon, or a condition.
+pub fn scheduling_obstacle(node: &Node) -> Option<String> {
+    // Pods with requests tolerate the first taint, and the second taint lags behind the cordon.
+    const IGNORED: [&str; 2] = [
+        "node.kubernetes.io/memory-pressure",
+        "node.kubernetes.io/unschedulable",
+    ];
+
+    let name = node.name();
+    if node.spec.as_ref()?.unschedulable == Some(true) {
+        return Some(format!("node {name} is cordoned"));
+    }
+    let taint = taints(node).iter().find(|taint| {
+        taint.effect == NO_SCHEDULE
+            && is_condition_taint(&taint.key)
+            && !IGNORED.contains(&taint.key.as_str())
+    })?;
+    Some(format!("node {name} has the taint {}", taint.key))
 }
 
 /// Returns the taints of a node.

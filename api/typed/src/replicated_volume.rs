@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
 use crate::node::is_node_ready;
 use crate::object::Object as _;
+use crate::protection::Copies;
 use crate::replication::{MoveRequest, Obstacle, Record, Report, SuccessorState};
 use crate::storage;
 use crate::volume_integrity::Requests;
@@ -56,6 +57,13 @@ impl<'a> Replicated<'a> {
     pub fn claim(&self) -> String {
         storage::claim_key(self.volume)
             .map_or_else(|| self.volume.name().to_owned(), |key| key.to_string())
+    }
+
+    /// Returns what its nodes report about its protection.
+    pub fn copies(&self) -> Copies<'_> {
+        Copies::new(self.volume, &self.record, |name| {
+            self.nodes.iter().find(|node| node.name() == name)
+        })
     }
 
     /// Returns the node that is ready and has a complete replica, however old that is.

@@ -14,7 +14,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::node::is_node_ready;
+use crate::node::{is_node_ready, scheduling_obstacle};
 use crate::object::Object;
 use crate::volume_integrity::{Integrity, Requests};
 
@@ -132,6 +132,23 @@ pub struct Record {
     pub unreplicated_claim: Option<String>,
     /// Last takeover that may have lost writes.
     pub last_failover: Option<Failover>,
+    /// State of the check before a planned switchover. `None` if a switchover waits for no check:
+    /// the user skips it, or a node or the controller is of a release without checks.
+    pub verification: Option<Verification>,
+    /// Time since which the replica has not protected the volume, by the clock of the controller.
+    /// `None` also while there is no replica, or the primary is not ready.
+    pub unprotected_since: Option<Timestamp>,
+}
+
+/// State of the full check before a planned switchover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verification {
+    /// The check begins when a switchover is planned.
+    Due,
+    /// The primary must answer the request for a check that has this number.
+    Running(u64),
+    /// The primary has answered, and its report has the result.
+    Ended,
 }
 
 /// How a new primary gets its volume.
@@ -478,10 +495,15 @@ impl Record {
             && self
                 .report(target, volume)
                 .is_some_and(|report| report.failure().is_none())
-            && target
-                .spec
-                .as_ref()
-                .is_none_or(|spec| spec.unschedulable != Some(true))
+            && scheduling_obstacle(target).is_none()
+    }
+
+    /// Returns the number of the check for which a planned switchover waits.
+    pub fn running_check(&self) -> Option<u64> {
+        match self.verification {
+            Some(Verification::Running(number)) => Some(number),
+            _ => None,
+        }
     }
 
     /// Returns whether the nodes get an [`Assignment`]. They get none until the volume has its first replica.
