@@ -24,6 +24,7 @@ mod fit;
 mod group;
 mod nodes;
 mod placement;
+mod protection;
 mod requests;
 mod succession;
 mod takeover;
@@ -172,6 +173,9 @@ impl Controller for VolumeReplicationController {
         for mut group in group::groups(replicated, cache) {
             group.advance(&mut nodes, cx.now);
             volumes.append(&mut group.volumes);
+        }
+        for volume in &mut volumes {
+            volume.observe_protection(&nodes, cx.now);
         }
         *timers = std::mem::take(&mut nodes.timers);
 

@@ -232,6 +232,8 @@ fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> As
             obstacle: None,
             unreplicated_claim: None,
             last_failover: None,
+            verification: None,
+            unprotected_since: None,
             ..record.clone()
         },
         peer_address: peer.and_then(|peer| internal_ips(nodes.get(peer)?).next()),

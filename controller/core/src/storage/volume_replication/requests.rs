@@ -1,6 +1,7 @@
 //! Decides when the requests of users about damaged volumes end. [`api_typed::volume_integrity`]
 //! defines the terms.
 
+use api_typed::replication::Record;
 use api_typed::volume_integrity::Requests;
 
 use super::nodes::Nodes;
@@ -24,6 +25,8 @@ impl Volume<'_> {
             None => Requests::default(),
         };
         let mut requests = Requests::of(self.object);
+        let verification = self.stored.as_ref().and_then(Record::running_check);
+        requests.check = requests.check.max(verification);
         if answered.check >= requests.check || self.record.replica.is_none() {
             requests.check = None;
         }

@@ -69,7 +69,8 @@ impl Group<'_> {
         }
 
         self.place_replica(nodes);
-        if let Some(target) = self.switchover_target(nodes) {
+        let is_verified = self.verify_replicas(nodes, now);
+        if is_verified && let Some(target) = self.switchover_target(nodes) {
             return self.take_over(&target, Takeover::Switchover);
         }
 

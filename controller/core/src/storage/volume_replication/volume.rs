@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api_typed::local_volume::{MOVING_FROM, encode, has_full_allocation, node_of, set_node};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_shut_down, is_terminal, node_name};
+use api_typed::protection::SKIP_CHECK;
 use api_typed::replication::{
     Assignment, File, InvalidSetting, MOVE_REQUEST, MoveRequest, RECORD, REPLICATE, Record,
     Replicate, Report, Settings, Takeover,
@@ -40,6 +41,8 @@ pub(super) struct Volume<'a> {
     pub record: Record,
     /// A user's request to move the volume. Setting it to `None` removes it from the volume.
     pub request: Option<MoveRequest>,
+    /// Whether a user skips the check before a switchover. Clearing it removes that annotation.
+    pub skips_check: bool,
     /// Whether the settings ask for automatic failover.
     pub wants_automatic: bool,
     pub invalid_setting: Option<InvalidSetting>,
@@ -117,6 +120,7 @@ impl<'a> Volume<'a> {
             },
             record: stored.clone().unwrap_or_default(),
             request: MoveRequest::of(object),
+            skips_check: object.annotation(SKIP_CHECK) == Some("true"),
             wants_replica,
             wants_automatic,
             invalid_setting: settings.and_then(Result::err),
@@ -289,6 +293,9 @@ impl<'a> Volume<'a> {
             if number.is_none() && self.object.annotation(key).is_some() {
                 ended_requests.push(key);
             }
+        }
+        if !self.skips_check && self.object.annotation(SKIP_CHECK).is_some() {
+            ended_requests.push(SKIP_CHECK);
         }
         if record.as_str() == self.object.annotation(RECORD)
             && request == next_request
