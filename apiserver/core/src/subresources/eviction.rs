@@ -8,6 +8,8 @@
 //! satisfy the budget, the pod gets the annotation `SURGE_UNTIL`. It asks the pod's controller to
 //! start a replacement, so that a later retry can succeed.
 
+mod replicas;
+
 use api::component::condition;
 use api::component::disruption::{self, DISRUPTION_ALLOWED, SURGE_UNTIL, SYNC_FAILED};
 use api::component::json::{condition, controller_of, is_ready, is_terminal};
@@ -77,6 +79,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     // Plan the deletion. It is committed only if the budget allows it.
     let (entry, pod) = call.stored()?;
     delete::check_preconditions(call, &options, &pod)?;
+    replicas::check(call)?;
     let mut evicted = pod.clone();
     let generation = pod["metadata"]["generation"].as_i64();
     let disruption_condition = disruption::disruption_target(
