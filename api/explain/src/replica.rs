@@ -10,10 +10,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::Finding;
 
+/// Reason of a claim that has not been protected for some minutes.
+pub const UNPROTECTED: &str = "ReplicaUnprotected";
+/// Reason of a replica that lacks recent writes.
+pub const BEHIND: &str = "ReplicaBehind";
+/// Reason of a replica that no node can take.
+pub const UNPLACED: &str = "ReplicaUnplaced";
+/// Reason of a node that cannot replicate.
+pub const UNSUPPORTED: &str = "ReplicaUnsupported";
+/// Reason of a replica that cannot take over, or not automatically.
+pub const BLOCKED: &str = "FailoverBlocked";
+/// Reasons that all say that a claim lacks protection, although its data is intact. They share one
+/// alert, and delay no automatic reboot.
+pub const PROTECTION_REASONS: [&str; 5] = [UNPROTECTED, BEHIND, UNPLACED, UNSUPPORTED, BLOCKED];
+
+/// Reason of a claim whose primary runs, but cannot use the volume.
+pub const VOLUME_UNUSABLE: &str = "VolumeUnusable";
+/// Reason of a claim with damage that is not repaired.
+pub const DAMAGED: &str = "ReplicaDamaged";
+/// Reason of a claim whose replication waits until a user chooses the good copy.
+pub const RESYNC_STOPPED: &str = "ReplicaResyncStopped";
+/// Reason of a claim with damage that was repaired.
+pub const REPAIRED: &str = "ReplicaRepaired";
+/// Reason of a claim whose state from before a resynchronisation is kept.
+pub const MISMATCH: &str = "ReplicaMismatch";
+
 /// Returns whether a finding says that the replica of a claim does not protect it. Its pods can still use it.
 pub fn is_about_replica(finding: &Finding) -> bool {
     finding.object.kind == PersistentVolumeClaim::KIND
-        && (finding.reason.starts_with("Replica") || finding.reason == "FailoverBlocked")
+        && (finding.reason.starts_with("Replica") || finding.reason == BLOCKED)
 }
 
 /// Replicated volume of a claim.
@@ -36,6 +61,15 @@ pub struct Replica {
     pub remaining_bytes: u64,
     /// Whether automatic failover is in force now.
     pub is_automatic: bool,
+    /// Why a failover would not work now, as a clause about the volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exposure: Option<String>,
+    /// End of the last full check of both copies, in the format of RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checked_at: Option<String>,
+    /// Node that gets a copy, and then replaces the replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
 }
 
 /// State of a replica, from the worst to the best.
@@ -46,7 +80,7 @@ pub enum State {
     TakingOver,
     /// No node has a replica.
     Unplaced,
-    /// Neither node has said how old it is.
+    /// Neither node has said how old it is, or it may be damaged.
     #[default]
     Unknown,
     /// It is at least [`api_typed::replication::MAX_LAG`] old.
@@ -77,6 +111,11 @@ impl Replica {
         })
     }
 
+    /// Returns whether a failover would work now.
+    pub fn is_protected(&self) -> bool {
+        self.state == State::Current && self.exposure.is_none()
+    }
+
     /// Returns one line: `shop/data: node-1 → node-2, 3 s behind, manual failover`.
     pub fn line(&self) -> String {
         let Self {
@@ -104,7 +143,18 @@ impl Replica {
         } else {
             "manual"
         };
-        format!("{namespace}/{name}: {primary} → {replica}, {progress}, {mode} failover")
+        let mut line =
+            format!("{namespace}/{name}: {primary} → {replica}, {progress}, {mode} failover");
+
+        if let Some(node) = &self.successor {
+            line += &format!("; the replica moves to {node}");
+        }
+        if let Some(why) = &self.exposure
+            && !matches!(self.state, State::TakingOver | State::Copying)
+        {
+            line += &format!("; not protected: {why}");
+        }
+        line
     }
 
     /// Returns what a failover does: `shop/data moves to node-2, and loses at most the writes of the last 3 s`.

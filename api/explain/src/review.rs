@@ -8,7 +8,7 @@ use crate::finding::{Finding, Verdict};
 use crate::fix::Fix;
 use crate::object_id::ObjectId;
 use crate::permission::Permission;
-use crate::replica::Replica;
+use crate::replica::{PROTECTION_REASONS, Replica};
 
 /// Path to which an `Explanation` is posted.
 pub const PATH: &str = "/apis/orlop.dev/v1/explanations";
@@ -129,11 +129,15 @@ impl Answer {
 
     /// Whether all was checked, and nothing is broken, unknown or starting, apart from tolerated problems and those with
     /// the reason `except`.
+    ///
+    /// A claim that is not protected does not count: that can last, and a claim without a replica
+    /// would not count either.
     pub fn is_settled(&self, except: &str) -> bool {
         let is_bad = |problem: &Problem| {
             problem.verdict >= Verdict::Unknown
                 && !problem.is_tolerated
                 && problem.cause.reason != except
+                && !PROTECTION_REASONS.contains(&problem.cause.reason.as_str())
         };
         let is_quiet = |summary: &Summary| {
             summary.omitted == 0
@@ -218,4 +222,10 @@ fn unknown_and_starting_are_not_settled() {
     assert!(!answer(Verdict::Unknown, false).is_settled("A"));
     assert!(!answer(Verdict::Starting, false).is_settled("A"));
     assert!(!Answer::default().is_settled("A"));
+
+    let mut broken = answer(Verdict::Broken, false);
+    broken.problems[0].cause.reason = crate::replica::UNPROTECTED.to_owned();
+    assert!(broken.is_settled("A"));
+    broken.problems[0].cause.reason = crate::replica::DAMAGED.to_owned();
+    assert!(!broken.is_settled("A"));
 }

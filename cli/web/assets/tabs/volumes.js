@@ -39,8 +39,9 @@ export function Volumes({ id }) {
   return html`<${Loaded} stream=${stream} show=${show} />`;
 }
 
-function replicaText({ primary, replica, state, lagSeconds }) {
+function replicaText({ primary, replica, state, lagSeconds, exposure }) {
   if (!replica) return "No node has one";
+  if (exposure) return `From ${primary} to ${replica}, not protected: ${exposure}`;
   const lag = lagSeconds === null ? "lag unknown" : `${duration(lagSeconds)} behind`;
   return `From ${primary} to ${replica}, ${{ copying: "first copy not complete", takingOver: "taking over" }[state] ?? lag}`;
 }

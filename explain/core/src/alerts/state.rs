@@ -7,6 +7,7 @@ use explain_types::alerts::TestResult;
 use explain_types::alerts::config::Config;
 use explain_types::fix::Fix;
 use explain_types::render::{fix_lines, printable, problem_line};
+use explain_types::replica::PROTECTION_REASONS;
 use explain_types::review::{Answer, Problem};
 use explain_types::{ObjectId, Verdict};
 use jiff::Timestamp;
@@ -180,8 +181,12 @@ impl State {
 
 impl Alert {
     fn is_about(&self, problem: &Problem) -> bool {
+        // A claim that stays unprotected has one alert, also if the reason changes.
+        let is_still_unprotected = [&self.reason, &problem.cause.reason]
+            .iter()
+            .all(|reason| PROTECTION_REASONS.contains(&reason.as_str()));
         self.source == problem.source
-            && self.reason == problem.cause.reason
+            && (self.reason == problem.cause.reason || is_still_unprotected)
             && self.field == printable(&problem.cause.field, MAX_FIELD_CHARS)
     }
 

@@ -55,7 +55,9 @@ pub(super) fn finish(cx: &Context<'_>, mut summary: Summary) -> Summary {
         findings.truncate(MAX_FINDINGS);
     }
 
-    summary.replicas.sort_by_key(|replica| replica.state);
+    summary
+        .replicas
+        .sort_by_key(|replica| (replica.state, replica.is_protected()));
     summary.replicas.truncate(MAX_FINDINGS);
     summary
 }

@@ -414,7 +414,7 @@ fn describe(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> String {
 }
 
 /// Returns the flags that select the repository, each after a space. Without a schedule, only the user knows their values.
-fn repository_flags(cx: &Context<'_>) -> String {
+pub(super) fn repository_flags(cx: &Context<'_>) -> String {
     let record = read_record(cx);
     match &record.0 {
         Ok(Some(record)) if record.is_from_secret() => String::new(),

@@ -11,10 +11,11 @@ use api_typed::storage::{
 };
 use explain_types::fix::{Fix, Risk, Write};
 use explain_types::{Finding, ObjectId, Verdict};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
 use super::backups;
 use super::overlay_network::add;
+use super::volumes::damage::Diagnosis;
 use super::volumes::replicas::{Replicated, outage};
 use super::volumes::{files, local_volume, shortage, size, state_of, users};
 use crate::context::{Context, ExplainResult};
@@ -97,20 +98,36 @@ pub fn amend(cx: &Context<'_>, id: &ObjectId, findings: &mut Vec<Finding>) {
             .as_deref()
             .and_then(|volume| files::second_file(cx, &claim, volume)),
     );
-    more.extend(
-        volume
-            .as_deref()
-            .and_then(|volume| files::kept_data(cx, &claim, volume)),
-    );
-    more.extend(
-        Replicated::of(cx, &claim).and_then(|replicated| replicated.unprotected(cx, &claim)),
-    );
+    if let Some(volume) = &volume {
+        more.extend(about_copies(cx, &claim, volume));
+    }
     if let Some(finding) = backups::of_claim(cx, &claim, volume.is_some())
         && has_data(cx, &claim)
     {
         more.push(finding);
     }
     add(findings, more);
+}
+
+/// Returns the findings about the replica and the kept files of a local volume.
+fn about_copies(
+    cx: &Context<'_>,
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) -> Vec<Finding> {
+    let Some(replicated) = Replicated::of(cx, claim) else {
+        return Vec::from_iter(files::kept_data(cx, claim, volume));
+    };
+
+    // Damage is then the only alert, and nothing advises deleting a file that may be the good copy.
+    let diagnosis = Diagnosis::new(cx, claim, &replicated);
+    let mut findings = Vec::from_iter(diagnosis.problem());
+    if findings.is_empty() {
+        findings.extend(files::kept_data(cx, claim, volume));
+        findings.extend(replicated.unprotected(cx, claim));
+    }
+    findings.extend(diagnosis.notices());
+    findings
 }
 
 /// Returns whether a claim counts as data. Nobody has asked for the claim for an image's `VOLUME`,

@@ -3,6 +3,7 @@
 //! The state of a claim never depends on the explanation of a pod, so that the pods of one claim do not blame each other.
 
 mod bound;
+pub(super) mod damage;
 pub(super) mod files;
 pub(crate) mod replicas;
 pub(super) mod shortage;

@@ -8,7 +8,8 @@ use api_typed::local_volume;
 use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_terminal, node_name};
-use api_typed::replication::{MOVE_REQUEST, MoveRequest, Obstacle, Record};
+use api_typed::protection::Copies;
+use api_typed::replication::{MOVE_REQUEST, MoveRequest, Record};
 use api_typed::storage;
 use apiserver_core::authz::{self, AuthzAttributes};
 use apiserver_core::storage_keys;
@@ -158,14 +159,21 @@ fn replicated_volumes(
             continue;
         };
 
-        // A volume moves only if its pods can follow. A drain also avoids a cordoned node.
-        let is_cordoned = target
-            .spec
-            .as_ref()
-            .is_some_and(|spec| spec.unschedulable == Some(true));
-        if (spec.lose.is_empty() && is_cordoned)
-            || matches!(record.obstacle, Some(Obstacle::Immovable(_)))
-        {
+        // Damage can be in the report of either node.
+        let source = view.get::<Node>("", node)?;
+        let copies = Copies::new(&volume, &record, |name| {
+            if name == node {
+                source.as_deref()
+            } else {
+                Some(target.as_ref())
+            }
+        });
+        if let Some(why) = copies.failover_warning() {
+            if !spec.lose.is_empty() {
+                report
+                    .problems
+                    .push(format!("{} is not protected: {why}", claim.arguments()));
+            }
             continue;
         }
         report

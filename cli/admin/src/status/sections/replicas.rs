@@ -1,6 +1,5 @@
 //! Section about replicated volumes: their nodes, and how far each replica is behind.
 
-use explain_types::replica::State;
 use explain_types::review::Count;
 
 use crate::status::observation::{Observation, Reading};
@@ -19,10 +18,7 @@ pub fn section(observation: &Observation) -> Reading<Section> {
     };
 
     let all = &summary.replicas;
-    let ready = all
-        .iter()
-        .filter(|replica| replica.state == State::Current)
-        .count();
+    let ready = all.iter().filter(|replica| replica.is_protected()).count();
     let count = Count {
         total: all.len(),
         ready,

@@ -53,7 +53,7 @@ pub(super) fn explain(
     let missing = volume
         .as_deref()
         .and_then(|volume| files::missing(cx, claim, volume));
-    if let Some(finding) = missing.or_else(|| Replicated::of(cx, claim)?.unusable(cx, id.clone())) {
+    if let Some(finding) = missing.or_else(|| Replicated::of(cx, claim)?.unusable(cx, claim)) {
         return Ok(vec![finding]);
     }
 

@@ -327,6 +327,17 @@ pub fn kept_data(
     )
 }
 
+/// Returns the number of the newest file of a volume that a node keeps.
+pub fn last_kept_file(cx: &Context<'_>, node: &str, volume: &PersistentVolume) -> Option<u64> {
+    let reports = reports(cx);
+    let files = reports.0.get(node)?.files.keys();
+    files
+        .filter_map(|file| split_kept(file))
+        .filter(|(name, _)| *name == volume.name())
+        .map(|(_, number)| number)
+        .max()
+}
+
 /// Returns the finding that a node has files to which no claim or retained volume refers.
 pub fn without_claim(cx: &Context<'_>, node: &Node, storage: &NodeStorage) -> Option<Finding> {
     // The controller and a restore create the PersistentVolume when its file is complete.

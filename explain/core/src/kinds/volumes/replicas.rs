@@ -8,32 +8,40 @@ use api_typed::local_volume::RESTORED_FROM;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::observation::ReplicaProgress;
+use api_typed::protection::{Copies, Exposure};
+use api_typed::reboot::is_cordoned;
 use api_typed::replication::{
     Fence, File, LEASE, MAX_LAG, MOVE_REQUEST, MoveRequest, Obstacle, Problem, Reason, Record,
     Replicate, Report, Settings,
 };
-use api_typed::storage::{claim_class, find_class, volume_phase};
+use api_typed::storage::{claim_class, claim_key, find_class, volume_phase};
 use explain_types::fix::{Fix, Risk, Write};
-use explain_types::replica::{Replica, State};
+use explain_types::render::printable;
+use explain_types::replica::{
+    BEHIND, BLOCKED, Replica, State, UNPLACED, UNPROTECTED, UNSUPPORTED, VOLUME_UNUSABLE,
+};
 use explain_types::shell::quote;
 use explain_types::{Finding, ObjectId, Verdict};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 
+use super::damage::Diagnosis;
 use super::{files, local_volume, shortage};
 use crate::context::Context;
 use crate::kinds::node::silence;
+use crate::kinds::reboot::is_planned;
 use crate::kinds::workload::counted;
 
 /// Reasons of the findings that keep pods from using a replicated volume.
-pub const UNUSABLE: [&str; 3] = [TAKING_OVER, TAKEOVER_STUCK, ISOLATED];
+pub const UNUSABLE: [&str; 4] = [TAKING_OVER, TAKEOVER_STUCK, ISOLATED, VOLUME_UNUSABLE];
 const TAKING_OVER: &str = "VolumeTakeover";
 const TAKEOVER_STUCK: &str = "TakeoverStuck";
 const ISOLATED: &str = "VolumeLeaseMissing";
-const BEHIND: &str = "ReplicaBehind";
-const UNSUPPORTED: &str = "ReplicaUnsupported";
-const BLOCKED: &str = "FailoverBlocked";
+/// Time for which a claim may be unprotected before that is a problem.
+const UNPROTECTED_SECONDS: u64 = 300;
+/// Maximum length of a node's message in the state of a replica.
+const MAX_EXPOSURE_CHARS: usize = 300;
 /// Time for which a restart or a change of roles may interrupt the copy.
 const GRACE_SECONDS: u64 = 60;
 /// Lag at which a replica that makes progress is not expected to catch up.
@@ -43,8 +51,10 @@ const TAKEOVER_SECONDS: u64 = 180;
 
 /// Volume with its record.
 pub struct Replicated {
-    volume: Arc<PersistentVolume>,
-    record: Record,
+    pub(super) volume: Arc<PersistentVolume>,
+    pub(super) record: Record,
+    /// Nodes of the primary and the replica. `None` if the caller may not read them.
+    holders: Option<Vec<Arc<Node>>>,
 }
 
 /// Returns the state of the replica of a claim, if it has one or lacks one.
@@ -76,7 +86,7 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         let Some(record) = Record::of(&volume) else {
             continue;
         };
-        let replicated = Replicated { volume, record };
+        let replicated = Replicated::new(cx, volume, record);
         lost_since.extend(replicated.unnoticed_failover(cx, &lost));
         if let Some(Obstacle::Immovable(why)) = &replicated.record.obstacle {
             let stays = replicated
@@ -104,7 +114,14 @@ pub fn with_failover(cx: &Context<'_>, mut finding: Finding) -> Finding {
         // The page identifies a fix by its summary, which therefore has no time.
         fix.changes
             .extend(replicated.state(cx).map(|replica| loss(cx, &replica)));
-        automatic += usize::from(replicated.record.is_standby);
+
+        let copies = replicated.copies();
+        if let Some(why) = copies.failover_warning() {
+            let claim = claim_key(&replicated.volume);
+            fix.changes
+                .extend(claim.map(|claim| format!("{claim} is not protected: {why}")));
+        }
+        automatic += usize::from(replicated.record.is_standby && !copies.is_replica_suspect());
     }
 
     // Alerts have the message, but not always the evidence.
@@ -147,7 +164,7 @@ fn loss(cx: &Context<'_>, replica: &Replica) -> String {
 }
 
 /// Returns a node that is ready and sends heartbeats. The answer names a permission that is missing.
-fn running(cx: &Context<'_>, name: &str) -> Option<Arc<Node>> {
+pub(super) fn running(cx: &Context<'_>, name: &str) -> Option<Arc<Node>> {
     let Ok(node) = cx.get::<Node>("", name) else {
         return None;
     };
@@ -207,16 +224,47 @@ impl Replicated {
     /// Returns the volume of a claim, if it is replicated.
     pub fn of(cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Self> {
         let volume = local_volume(cx, claim)?;
-        Some(Self {
-            record: Record::of(&volume)?,
+        let record = Record::of(&volume)?;
+        Some(Self::new(cx, volume, record))
+    }
+
+    fn new(cx: &Context<'_>, volume: Arc<PersistentVolume>, record: Record) -> Self {
+        let names = std::iter::once(record.source()).chain(record.target());
+        let holders: Result<Vec<_>, _> = names
+            .filter_map(|name| cx.get::<Node>("", name).transpose())
+            .collect();
+        Self {
             volume,
+            record,
+            // Error ignored: the answer names the missing permission.
+            holders: holders.ok(),
+        }
+    }
+
+    /// Returns what the nodes report about the two copies.
+    pub(super) fn copies(&self) -> Copies<'_> {
+        Copies::new(&self.volume, &self.record, |name| {
+            let mut holders = self.holders.iter().flatten();
+            holders.find(|node| node.name() == name).map(Arc::as_ref)
         })
     }
 
+    /// Returns why the volume is not protected, if that is known.
+    fn exposure(&self) -> Option<Exposure> {
+        self.holders.as_ref()?;
+        self.copies().exposure()
+    }
+
     /// Returns the finding that pods cannot use the volume now.
-    pub fn unusable(&self, cx: &Context<'_>, id: ObjectId) -> Option<Finding> {
+    pub fn unusable(&self, cx: &Context<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
+        let id = ObjectId::of(claim);
         let primary = &self.record.primary;
+        let diagnosis = Diagnosis::new(cx, claim, self);
         if self.record.takeover.is_none() {
+            if let Some(finding) = diagnosis.unusable() {
+                return Some(finding);
+            }
+
             self.report(cx, primary)
                 .filter(|report| report.fence != Fence::Off)?;
             let lag = cx
@@ -239,6 +287,9 @@ impl Replicated {
                 .then_some(finding);
         }
 
+        if let Some(finding) = diagnosis.failed_promotion() {
+            return Some(finding);
+        }
         let causes = outage(cx, self.record.source());
         if causes.is_empty() && !self.is_unchanged_for(cx, TAKEOVER_SECONDS) {
             return Some(Finding::starting(
@@ -266,12 +317,8 @@ impl Replicated {
             Fix::guess(format!("bring back {source}; no ready node has a replica"))
         };
 
-        let mut finding = Finding::broken(TAKEOVER_STUCK, id, message);
-        finding.evidence.extend(
-            self.problems(cx)
-                .iter()
-                .map(|(node, problem)| format!("{node}: {}", problem.message)),
-        );
+        let finding =
+            Finding::broken(TAKEOVER_STUCK, id, message).with_evidence(self.problem_lines(cx));
         Some(finding.because(causes).fix(fix))
     }
 
@@ -292,6 +339,64 @@ impl Replicated {
             return None;
         }
 
+        // A specific problem is the only alert. An optional replica that the nodes cannot keep at
+        // all stays a warning.
+        let specific = self.specific_finding(cx, id.clone(), settings);
+        let is_final =
+            |finding: &Finding| finding.verdict == Verdict::Broken || finding.reason == UNSUPPORTED;
+        if specific.as_ref().is_some_and(is_final) {
+            return specific;
+        }
+        self.long_exposure(cx, id).or(specific)
+    }
+
+    /// Returns the problem that the claim has not been protected for some minutes.
+    fn long_exposure(&self, cx: &Context<'_>, id: ObjectId) -> Option<Finding> {
+        let seconds = cx
+            .age(self.record.unprotected_since?)
+            .as_secs()
+            .unsigned_abs();
+        if seconds < UNPROTECTED_SECONDS {
+            return None;
+        }
+        let exposure = self.exposure()?;
+        let target = self.record.target()?;
+        running(cx, self.record.source())?;
+
+        let is_target_cordoned = running(cx, target).is_some_and(|node| is_cordoned(&node));
+        let fix = match &exposure {
+            Exposure::PodsCannotFollow(_) if is_target_cordoned => {
+                Fix::guess("when its maintenance has ended, let the replica's node take pods again")
+                    .command(format!("orlop uncordon {}", quote(target)))
+            }
+            Exposure::PodsCannotFollow(_) => {
+                Fix::guess("make room for its pods on a second node, or turn the replica off")
+            }
+            Exposure::Incomplete | Exposure::Behind => Fix::guess(
+                "wait if `orlop status` shows that the copy catches up; otherwise write less to the \
+                 volume, or give its nodes a faster network",
+            ),
+            _ => Fix::guess("read the logs of the agents of both nodes"),
+        };
+
+        // An automatic reboot has its own time limit, and a failing node has its own alert.
+        let is_rebooting = is_planned(cx, &ObjectId::named::<Node>("", target));
+        let causes = cx.node_problems(target, &["Unreachable", "NotReady", "DiskPressure"]);
+        let message = format!(
+            "has not been protected for {} minutes: {exposure}",
+            seconds / 60
+        );
+        let finding = Finding::new(broken_if(!is_rebooting), UNPROTECTED, id, message);
+        Some(finding.because(causes).fix(fix))
+    }
+
+    /// Returns the finding about a lack of protection whose cause needs no time to show.
+    fn specific_finding(
+        &self,
+        cx: &Context<'_>,
+        id: ObjectId,
+        settings: Settings,
+    ) -> Option<Finding> {
         let is_required = settings.replicate == Replicate::Yes || settings.is_automatic;
         if let Some(finding) = self.failing_copy(cx, &id, broken_if(is_required)) {
             return Some(finding);
@@ -319,7 +424,7 @@ impl Replicated {
             _ => return None,
         };
         let message = format!("has no replica: {why}");
-        let finding = Finding::new(broken_if(is_required), "ReplicaUnplaced", id, message);
+        let finding = Finding::new(broken_if(is_required), UNPLACED, id, message);
         let fix = Fix::guess("add a node that has room for it, or turn the replica off");
         Some(
             finding
@@ -375,10 +480,12 @@ impl Replicated {
             .target()
             .and_then(|node| self.report(cx, node))
             .map(|report| report.file);
+        let copies = self.copies();
         let state = match lag_seconds {
             _ if self.record.takeover.is_some() => State::TakingOver,
             _ if self.record.replica.is_none() => State::Unplaced,
             _ if matches!(file, Some(File::Missing | File::Partial)) => State::Copying,
+            _ if copies.is_replica_suspect() => State::Unknown,
             Some(lag) if lag < MAX_LAG.as_secs() => State::Current,
             Some(_) => State::Behind,
             None => State::Unknown,
@@ -391,6 +498,11 @@ impl Replicated {
             state,
             lag_seconds,
             remaining_bytes,
+            exposure: self
+                .exposure()
+                .map(|exposure| printable(&exposure.to_string(), MAX_EXPOSURE_CHARS)),
+            successor: self.record.successor.clone(),
+            checked_at: copies.checked_at().map(|time| format!("{time:.0}")),
             ..Replica::of(&self.volume, &self.record)?
         })
     }
@@ -509,6 +621,14 @@ impl Replicated {
     fn problems(&self, cx: &Context<'_>) -> Vec<(&str, Problem)> {
         self.nodes()
             .filter_map(|node| Some((node, self.report(cx, node)?.problem?)))
+            .collect()
+    }
+
+    /// Returns the problems that the nodes report, as evidence.
+    pub(super) fn problem_lines(&self, cx: &Context<'_>) -> Vec<String> {
+        let problems = self.problems(cx).into_iter();
+        problems
+            .map(|(node, problem)| format!("{node}: {}", problem.message))
             .collect()
     }
 

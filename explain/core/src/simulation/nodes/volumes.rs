@@ -38,7 +38,10 @@ pub(super) fn responses(node: &Node, now: Timestamp) -> Option<Value> {
 fn reports(node: &Node, now: Timestamp) -> Map<String, Value> {
     let mut annotations = Map::new();
     for (volume, assignment) in Assignment::all(node) {
-        let Ok(Assignment { record, .. }) = assignment else {
+        let Ok(Assignment {
+            record, requests, ..
+        }) = assignment
+        else {
             continue;
         };
         let known = Report::of(node, &volume).unwrap_or_default();
@@ -69,6 +72,12 @@ fn reports(node: &Node, now: Timestamp) -> Map<String, Value> {
             is_source && matches!(record.takeover, Some(Takeover::Failover | Takeover::Forced));
         let promoted_cut = known.promoted_cut.or(is_promoted.then_some(now));
 
+        // A check ends at once, and finds nothing new.
+        let mut integrity = known.integrity.clone();
+        if let Some(integrity) = &mut integrity {
+            integrity.answered.check = integrity.answered.check.max(requests.check);
+        }
+
         let report = Report {
             epoch: record.epoch,
             file,
@@ -77,6 +86,7 @@ fn reports(node: &Node, now: Timestamp) -> Map<String, Value> {
             successor: None,
             fence,
             promoted_cut,
+            integrity,
             ..known.clone()
         };
         if report != known {
