@@ -5,6 +5,7 @@
 //! So no node has the key or the credentials of a repository. All functions block, and need a Tokio
 //! runtime that runs on another thread.
 
+mod check_volumes;
 mod chunk_reader;
 mod cluster;
 mod conditions;
@@ -28,6 +29,7 @@ mod target;
 mod tree;
 mod volume_data;
 
+pub use check_volumes::check_volume;
 pub use cluster::Cluster;
 pub use conditions::set_conditions;
 pub use create::{CreateOptions, create};
@@ -37,7 +39,8 @@ pub use move_replicated::{
 };
 pub use move_volumes::{CheckedMove, check_move};
 pub use recover_volume::{
-    ReplacedFile, check_kept_files, delete_kept_files, recover_volumes, replaced_files,
+    ReplacedFile, check_kept_files, delete_kept_files, recover_volumes, recovery_plan,
+    replaced_files,
 };
 pub use repository::{Backup, Catalog, Check, Damage, Mode, Repository};
 pub use restore_data::restore_data;

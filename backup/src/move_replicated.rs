@@ -12,15 +12,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::local_volume::{encode, node_of};
 use api_typed::object::Object as _;
+use api_typed::protection::{Hold, SKIP_CHECK};
 use api_typed::replicated_volume::{NO_ANSWER, Progress, Replicated};
 use api_typed::replication::{
-    Assignment, LEAVING, MOVE_REQUEST, MoveRequest, Obstacle, REPLICATE, Record,
+    Assignment, LEAVING, MOVE_REQUEST, MoveRequest, REPLICATE, Record, Verification,
 };
 use api_typed::storage;
+use api_typed::volume_integrity::CHECK_REQUEST;
 use backup_core::move_steps::{self, Start};
 use command_plan::{Impact, Object, Plan};
+use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim};
+use serde_json::json;
 
 use crate::cluster::{Cluster, STOP_TIMEOUT, claim_name, retry, volume_id};
 use crate::switch;
@@ -42,6 +46,8 @@ pub type Lags = BTreeMap<String, u64>;
 pub struct ReplicaMoves {
     /// Effects of the moves, for the user to confirm.
     pub plan: Plan,
+    /// Whether switchovers begin without a check of the replicas.
+    pub skips_check: bool,
     moves: Vec<(PersistentVolume, MoveRequest)>,
     /// Message about the volumes of a lost node that cannot fail over. It becomes the error of
     /// [`Self::execute`], after the other volumes have moved.
@@ -109,6 +115,15 @@ pub fn check_replica_moves(
                 .require_movable(state.volume, &node, &staying_volumes)
                 .with_context(context)?;
             abandon = abandoned_node(cluster, state, &nodes, to, adopt).with_context(context)?;
+            if abandon.is_none()
+                && state.record.target() == Some(to)
+                && let Some(why) = state.copies().pod_obstacle()
+            {
+                bail!(
+                    "cannot move {}, because its pods could not run on node {to}: {why}",
+                    state.claim()
+                );
+            }
         }
         moves.add(
             state,
@@ -152,7 +167,10 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
             }
             continue;
         }
-        if cluster.has_file(lost, volume)? {
+        let is_unusable = state
+            .as_ref()
+            .is_some_and(|state| state.copies().unusable().is_some());
+        if !is_unusable && cluster.has_file(lost, volume)? {
             continue;
         }
 
@@ -232,7 +250,12 @@ pub fn check_failover(cluster: &Cluster, lost: &str, lags: &Lags) -> Result<Repl
 ///
 /// # Errors
 /// When a switchover fails, or the copies take longer than `timeout`. Zero is no limit.
-pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Result<()> {
+pub fn move_replicas_off(
+    cluster: &Cluster,
+    node: &str,
+    timeout: Duration,
+    skips_check: bool,
+) -> Result<()> {
     let volumes = cluster.list::<PersistentVolume>(None)?;
     let nodes = cluster.list::<Node>(None)?;
     let mut affected = Replicated::all(&volumes, &nodes);
@@ -243,7 +266,10 @@ pub fn move_replicas_off(cluster: &Cluster, node: &str, timeout: Duration) -> Re
     // A cordon alone moves no replica.
     cluster.annotate::<Node>(None, node, LEAVING, Some("true".into()))?;
 
-    let mut moves = ReplicaMoves::default();
+    let mut moves = ReplicaMoves {
+        skips_check,
+        ..ReplicaMoves::default()
+    };
     for state in affected
         .iter()
         .filter(|state| state.record.source() == node)
@@ -364,11 +390,12 @@ fn abandoned_node(
     );
 
     // While the present node has the file, a switchover transfers all writes, even with `--adopt`.
-    // That flag gives up writes only if the replication to the new node is stuck.
+    // That flag gives up writes only if the replication to the new node is stuck, or the present
+    // file may be damaged.
     let replica = state.usable_replica();
     let is_adopted = adopt && replica == Some(to);
     let is_stuck = !state.is_current() && matches!(state.progress(to), Progress::Waiting(_));
-    let gives_up_replication = is_adopted && is_stuck;
+    let gives_up_replication = is_adopted && (is_stuck || state.copies().is_primary_suspect());
     if !gives_up_replication && cluster.has_file(from, state.volume)? {
         return Ok(None);
     }
@@ -431,6 +458,7 @@ fn wait_for_move(
     cluster: &Cluster,
     volume: &PersistentVolume,
     request: &MoveRequest,
+    skips_check: bool,
     earlier_refusals: &[Event],
 ) -> Result<()> {
     let claim = claim_name(volume);
@@ -466,8 +494,15 @@ fn wait_for_move(
             break;
         };
 
+        let copies = state.copies();
+        let is_checked = request.abandon.is_none()
+            && state.record.target() == Some(to.as_str())
+            && matches!(copies.hold(), Some(Hold::Checking(_)));
         let (text, time_limit) = match state.progress(to) {
             Progress::Done => break,
+            _ if is_checked && !skips_check => {
+                (Hold::Checking(copies.check_percent()).to_string(), None)
+            }
             Progress::Copying => (
                 format!("copying it to node {to}; its pods keep running"),
                 None,
@@ -560,12 +595,18 @@ impl ReplicaMoves {
         let start = if is_there { None } else { Some(Start::Copy) };
         move_steps::add_to_plan(&mut self.plan, &claim, &request.to, start);
 
-        if let Some(Obstacle::Immovable(why)) = &state.record.obstacle
-            && request.to != state.record.source()
-        {
-            self.plan
-                .warnings
-                .push(format!("{claim} moves although {why}"));
+        if request.to != state.record.source() {
+            let copies = state.copies();
+            if request.abandon.is_some()
+                && let Some(why) = copies.failover_warning()
+            {
+                self.plan
+                    .warnings
+                    .push(format!("{claim} moves although {why}"));
+            }
+            if let Some(warning) = copies.earlier_state_warning() {
+                self.plan.warnings.push(format!("{claim}: {warning}"));
+            }
         }
 
         if request.abandon.is_some() {
@@ -581,6 +622,28 @@ impl ReplicaMoves {
             self.plan.data_loss.push(Impact::new(&object, &reason));
         }
         self.moves.push((state.volume.clone(), request));
+    }
+
+    /// Writes the requests. A request for the present primary cancels an earlier request, by
+    /// replacing it.
+    fn write_requests(&self, cluster: &Cluster) -> Result<()> {
+        let nodes = cluster.list::<Node>(None)?;
+        for (volume, request) in &self.moves {
+            let mut annotations = json!({MOVE_REQUEST: encode(request), SKIP_CHECK: null});
+            if self.skips_check {
+                annotations[SKIP_CHECK] = json!("true");
+            } else if let Some(state) = Replicated::of(volume, &nodes)
+                && state.record.verification == Some(Verification::Ended)
+            {
+                // That result is as old as the cordon of the primary.
+                let number = state.copies().next_check(Timestamp::now());
+                annotations[CHECK_REQUEST] = json!(number.to_string());
+            }
+
+            let body = json!({"metadata": {"annotations": annotations}});
+            cluster.patch::<PersistentVolume>(None, volume.name(), body)?;
+        }
+        Ok(())
     }
 
     /// Requests the moves, and waits until the volumes have moved and their pods are ready.
@@ -604,20 +667,18 @@ impl ReplicaMoves {
             earlier_refusals.extend(refusal_events(cluster, volume)?);
         }
 
-        // A request for the present primary cancels an earlier request, by replacing it.
-        for (volume, request) in &self.moves {
-            cluster.annotate::<PersistentVolume>(
-                None,
-                volume.name(),
-                MOVE_REQUEST,
-                Some(encode(request)),
-            )?;
-        }
+        self.write_requests(cluster)?;
 
         let mut claims = BTreeMap::<String, Vec<String>>::new();
         for (volume, request) in &self.moves {
-            wait_for_move(cluster, volume, request, &earlier_refusals)
-                .with_context(|| format!("cannot move {}", claim_name(volume)))?;
+            wait_for_move(
+                cluster,
+                volume,
+                request,
+                self.skips_check,
+                &earlier_refusals,
+            )
+            .with_context(|| format!("cannot move {}", claim_name(volume)))?;
             if request.abandon.is_some() || self.is_failover {
                 retry(&|| report_failover(cluster, volume))?;
             }

@@ -3,7 +3,8 @@
 //!
 //! Users select a replaced file by its *number*, which is usually the time of its replacement. A
 //! *kept* file stays until the user deletes it. Other replaced files expire after a day, or when
-//! their node needs the space.
+//! their node needs the space. An *earlier state*, which the node of a replica keeps after a
+//! resynchronisation, is listed like a file, and becomes a kept file when it is used.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -11,11 +12,15 @@ use std::io::ErrorKind;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
+use api_typed::replicated_volume::Replicated;
 use api_typed::storage;
+use api_typed::volume_integrity::EarlierState;
 use backup_core::claim::RESTORED_FROM;
 use backup_core::placement::RESTORING_TO;
 use backup_core::switch_steps::Step;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use command_plan::{Action, Impact, Object, Plan};
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
 use crate::cluster::{Cluster, MOVING_FROM, require_no_takeover, volume_id};
@@ -36,6 +41,8 @@ pub struct ReplacedFile {
     /// Whether it stays until the user deletes it. Otherwise the node deletes it after a day, or
     /// for its space.
     pub is_kept: bool,
+    /// Set if it is an earlier state of the replica, and not yet a file of its own.
+    pub state: Option<EarlierState>,
     /// Whether the file still has the name of its volume, because its node was lost when the volume
     /// was assigned to another node.
     has_volume_name: bool,
@@ -82,6 +89,7 @@ pub fn replaced_files(
                 node: node.clone(),
                 number,
                 is_kept: true,
+                state: None,
                 has_volume_name: true,
             });
         }
@@ -93,6 +101,7 @@ pub fn replaced_files(
                         node: node.clone(),
                         number,
                         is_kept: client.exists(&id.kept(number))?,
+                        state: None,
                         has_volume_name: false,
                     });
                 }
@@ -102,7 +111,64 @@ pub fn replaced_files(
             )),
         }
     }
+
+    let nodes = cluster.list::<Node>(None)?;
+    if let Some(replicated) = Replicated::of(&volume, &nodes)
+        && let Some(node) = replicated.record.target()
+    {
+        for state in replicated.copies().earlier_states() {
+            // An interrupted command may have made its file already.
+            if files
+                .iter()
+                .all(|file| file.node != node || file.number != state.number)
+            {
+                files.push(ReplacedFile {
+                    node: node.to_owned(),
+                    number: state.number,
+                    is_kept: false,
+                    state: Some(*state),
+                    has_volume_name: false,
+                });
+            }
+        }
+    }
     Ok(files)
+}
+
+/// Returns the plan of [`recover_volumes`].
+///
+/// # Errors
+/// When a claim has no such file, or its pods would not start again.
+pub fn recovery_plan(
+    cluster: &Cluster,
+    namespace: &str,
+    claims: &BTreeSet<String>,
+    number: u64,
+) -> Result<Plan> {
+    // An interrupted command may have used the files already.
+    let is_repeated = restore_lock(cluster, namespace)?.is_some();
+
+    let mut plan = Plan::default();
+    for claim in claims {
+        cluster.require_controllers(&volume_of(cluster, namespace, claim)?)?;
+        let mut data = format!("file {number}");
+        if !is_repeated && let Some(state) = find_file(cluster, namespace, claim, number)?.state {
+            data = format!("its state of {:.0}", state.time);
+        }
+
+        let key = format!("{namespace}/{claim}");
+        let object = Object::with_key(PersistentVolumeClaim::KIND, &key);
+        let loss = format!("it returns to {data}; later writes stay only in the replaced file");
+        plan.data_loss.push(Impact::new(&object, &loss));
+        plan.interruptions.push(Impact::new(
+            &object,
+            "its pods are stopped while its file is replaced",
+        ));
+        let summary = format!("return {key} to {data}");
+        plan.steps
+            .push(command_plan::Step::new(Action::Update, object, summary));
+    }
+    Ok(plan)
 }
 
 /// Switches claims to their kept files with this `number`, and keeps their present files instead.
@@ -126,6 +192,7 @@ pub fn recover_volumes(
     let arguments = command.split(' ').map(str::to_owned).collect();
     let mut lock = namespace_lock::for_command(cluster, namespace, backup_id, arguments)?;
 
+    let nodes = cluster.list::<Node>(None)?;
     let mut switches = Vec::new();
     for claim in claims {
         let volume = volume_of(cluster, namespace, claim)?;
@@ -133,7 +200,11 @@ pub fn recover_volumes(
             volume.annotation(MOVING_FROM).is_none(),
             "claim {claim} is being moved; finish or cancel `orlop volume move`"
         );
-        require_no_takeover(&volume)?;
+        // Only another file can end a failover to a replica that has turned out to be unusable.
+        let replicated = Replicated::of(&volume, &nodes);
+        if replicated.is_none_or(|state| state.copies().promotion_failure().is_none()) {
+            require_no_takeover(&volume)?;
+        }
         cluster.require_controllers(&volume)?;
 
         let switch = Switch {
@@ -148,7 +219,16 @@ pub fn recover_volumes(
             || switch.next_step(cluster, lock.number)? == Step::Write;
         if lacks_kept_file && !lock.has_data {
             let file = find_file(cluster, namespace, claim, number)?;
-            if !file.is_kept {
+            if let Some(state) = &file.state {
+                (cluster.report)(&format!(
+                    "copying the state of {:.0} of claim {claim} from node {}",
+                    state.time, file.node
+                ));
+                cluster
+                    .connect(&file.node)?
+                    .export_state(&volume_id(&switch.volume), number)
+                    .with_context(|| format!("cannot read state {number} on node {}", file.node))?;
+            } else if !file.is_kept {
                 ensure!(
                     claims.len() == 1,
                     "recover the file {number} of claim {claim} with a command of its own"
@@ -156,7 +236,7 @@ pub fn recover_volumes(
                 return recover_expiring(cluster, namespace, &switch, &file);
             }
 
-            // The volume was moved after the file was kept, so the file has to follow it.
+            // The file is on another node, and has to follow the volume.
             let mut source = cluster.connect(&file.node)?;
             let mut destination = cluster.connect(switch.node())?;
             if file.has_volume_name {
@@ -209,6 +289,7 @@ pub fn delete_kept_files(
     }
 
     // Find all files before deleting any of them.
+    let nodes = cluster.list::<Node>(None)?;
     let mut files = Vec::new();
     for claim in claims {
         let file = find_file(cluster, namespace, claim, number)?;
@@ -217,7 +298,18 @@ pub fn delete_kept_files(
             "node {} deletes the file {number} by itself, after a day or for its space",
             file.node
         );
-        let id = volume_id(&volume_of(cluster, namespace, claim)?);
+        let volume = volume_of(cluster, namespace, claim)?;
+        if let Some(state) = Replicated::of(&volume, &nodes) {
+            let copies = state.copies();
+            let is_damaged = copies.unrepaired_damage().any(|damage| damage.is_inherited);
+            ensure!(
+                !is_damaged && copies.promotion_failure().is_none(),
+                "claim {claim} is damaged, so file {number} may be its last good copy; see `orlop why \
+                 pvc/{claim} -n {namespace}`"
+            );
+        }
+
+        let id = volume_id(&volume);
         let file_id = if file.has_volume_name {
             id
         } else {
@@ -322,7 +414,12 @@ fn clear_restored_from(cluster: &Cluster, volume: &PersistentVolume) -> Result<(
     cluster.annotate::<PersistentVolume>(None, volume.name(), RESTORED_FROM, None)
 }
 
-fn volume_of(cluster: &Cluster, namespace: &str, name: &str) -> Result<PersistentVolume> {
+/// Returns the local volume of a claim.
+pub(crate) fn volume_of(
+    cluster: &Cluster,
+    namespace: &str,
+    name: &str,
+) -> Result<PersistentVolume> {
     let claim = cluster.get::<PersistentVolumeClaim>(Some(namespace), name)?;
     let claim = claim.with_context(|| format!("claim {namespace}/{name} does not exist"))?;
 

@@ -1,21 +1,31 @@
-//! `orlop volume`: imports and exports files, moves local volumes, and recovers replaced data.
+//! `orlop volume`: imports and exports files, moves and checks local volumes, and recovers replaced data.
 
 use std::collections::BTreeSet;
 
+use anyhow::Context as _;
 use backup::{Cluster, Lags};
 use backup_core::volume_file::Choice;
 use clap::{Args, Subcommand};
 use client::Client;
+use explain_types::Verdict;
+use explain_types::render::{fix_lines, printable};
+use explain_types::replica::is_about_replica;
 use explain_types::review::Question;
 use jiff::Timestamp;
 use kubectl::RunningCommand;
 use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::confirmation::{confirm, has_terminal};
+use kubectl::error::{Error, Result};
+use kubectl::printers::print_line;
 use volume_files::command::{export, import};
 
 use crate::plan_output::PlanOutputArgs;
 use crate::{blocking, cluster_of};
 
-/// Import, export and move volumes, and recover replaced data
+/// Maximum length of a finding in the output of `volume check`.
+const MAX_FINDING_CHARS: usize = 2000;
+
+/// Import, export, move and check volumes, and recover replaced data
 #[derive(Args, Debug)]
 pub struct VolumeArgs {
     #[command(subcommand)]
@@ -32,7 +42,9 @@ enum VolumeCommand {
     Move(VolumeMoveArgs),
     /// Use the replicas of all volumes of a lost node. The writes since their last copy are lost
     Failover(VolumeFailoverArgs),
-    /// List the files of a volume that a restore, a move or a failover has replaced, use one of them again, or delete it
+    /// Compare both copies of replicated volumes in full, and repair damage. Their pods keep running
+    Check(VolumeCheckArgs),
+    /// List the files of a volume that a restore, a move, a failover or a resynchronisation has replaced, use one of them again, or delete it
     Recover(VolumeRecoverArgs),
 }
 
@@ -47,9 +59,12 @@ struct VolumeMoveArgs {
     /// Replace the file that this node has of a volume. It stays for a day if space allows
     #[arg(long)]
     overwrite: bool,
-    /// Use the file that this node has of a volume, instead of copying the present one; or its replica, if the present one is lost
+    /// Use the file that this node has of a volume, instead of copying the present one; or its replica, if the present one is lost or damaged
     #[arg(long, conflicts_with = "overwrite")]
     adopt: bool,
+    /// Switch over without first checking the replicas for damage
+    #[arg(long)]
+    skip_check: bool,
     /// Only make the checks, and show what would be moved
     #[arg(long)]
     dry_run: bool,
@@ -70,6 +85,16 @@ struct VolumeFailoverArgs {
 }
 
 #[derive(Args, Clone, Debug)]
+struct VolumeCheckArgs {
+    /// Names of the PersistentVolumeClaims
+    #[arg(required = true, value_name = "CLAIM")]
+    claims: Vec<String>,
+    /// Overwrite the replica wherever no checksum tells which copy is right. This resumes a replication that has stopped
+    #[arg(long)]
+    trust_primary: bool,
+}
+
+#[derive(Args, Clone, Debug)]
 struct VolumeRecoverArgs {
     /// Names of the PersistentVolumeClaims. All of them get their files together
     #[arg(required = true, value_name = "CLAIM")]
@@ -81,6 +106,14 @@ struct VolumeRecoverArgs {
     /// Delete the file that --file names, instead of using it
     #[arg(long, requires = "file")]
     delete: bool,
+    /// Only show what the use of the file would change
+    #[arg(long, requires = "file", conflicts_with = "delete")]
+    dry_run: bool,
+    /// Use the file without asking. Without a terminal, the command never asks
+    #[arg(short, long, requires = "file")]
+    yes: bool,
+    #[command(flatten)]
+    plan_output: PlanOutputArgs,
 }
 
 /// Runs `orlop volume`.
@@ -110,7 +143,20 @@ pub fn run(arguments: &VolumeArgs) -> RunningCommand<'_> {
                 })
                 .await
             }
+            VolumeCommand::Check(arguments) => check(&session, arguments).await,
             VolumeCommand::Recover(arguments) => {
+                if let Some(number) = arguments.file
+                    && !arguments.delete
+                {
+                    if arguments.dry_run {
+                        return print_recovery_plan(&session, arguments, number).await;
+                    }
+                    // The present file is kept, so a script needs no confirmation.
+                    if !arguments.yes && has_terminal() {
+                        print_recovery_plan(&session, arguments, number).await?;
+                        confirm("Replace the data?", "nothing was changed").await?;
+                    }
+                }
                 blocking(arguments, move |arguments| {
                     recover(&cluster, &namespace, arguments)
                 })
@@ -155,12 +201,14 @@ fn move_volumes(
         to_node,
         overwrite,
         adopt,
+        skip_check,
         dry_run,
         plan_output,
     } = arguments;
-    if let Some(moves) =
+    if let Some(mut moves) =
         backup::check_replica_moves(cluster, namespace, &claims, &to_node, adopt, lags)?
     {
+        moves.skips_check = skip_check;
         return if dry_run {
             Ok(plan_output.print(&moves.plan)?)
         } else {
@@ -191,6 +239,75 @@ fn fail_over(cluster: &Cluster, arguments: &VolumeFailoverArgs, lags: &Lags) -> 
     }
 }
 
+/// Checks one claim after the other, so that the checks do not compete for the disks.
+async fn check(session: &CliSession, arguments: &VolumeCheckArgs) -> Result<()> {
+    let mut errors = Vec::new();
+    for claim in &arguments.claims {
+        let cluster = cluster_of(session);
+        let namespace = session.namespace.clone();
+        let trusts_primary = arguments.trust_primary;
+        let result = blocking(claim, move |claim| {
+            backup::check_volume(&cluster, &namespace, &claim, trusts_primary)
+                .with_context(|| format!("{namespace}/{claim} has not passed the check"))
+        })
+        .await;
+
+        print_findings(session, claim).await?;
+        match result {
+            Ok(()) => print_line(&format!(
+                "{}/{claim} has passed the check",
+                session.namespace
+            ))?,
+            Err(error) => errors.push(error),
+        }
+    }
+    Error::all(errors)
+}
+
+/// Prints what `orlop why` says about the copies of a claim.
+async fn print_findings(session: &CliSession, claim: &str) -> Result<()> {
+    let question = Question {
+        resource: "persistentvolumeclaims".to_owned(),
+        name: claim.to_owned(),
+        namespace: session.namespace.clone(),
+        without_logs: true,
+        ..Question::default()
+    };
+    let findings = match kubectl::explanation::ask(&session.client, &question).await {
+        Ok(answer) => answer.findings,
+        Err(error) => {
+            kubectl::report!("warning: cannot list the findings about claim {claim}: {error}");
+            return Ok(());
+        }
+    };
+
+    for finding in &findings {
+        if is_about_replica(finding) || finding.verdict == Verdict::Broken {
+            let message = printable(&finding.message, MAX_FINDING_CHARS);
+            print_line(&format!("{}/{claim} {message}", session.namespace))?;
+            for line in finding.fixes.iter().flat_map(fix_lines) {
+                print_line(&format!("  {line}"))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn print_recovery_plan(
+    session: &CliSession,
+    arguments: &VolumeRecoverArgs,
+    number: u64,
+) -> Result<()> {
+    let cluster = cluster_of(session);
+    let namespace = session.namespace.clone();
+    blocking(arguments, move |arguments| {
+        let claims = BTreeSet::from_iter(arguments.claims);
+        let plan = backup::recovery_plan(&cluster, &namespace, &claims, number)?;
+        Ok(arguments.plan_output.print(&plan)?)
+    })
+    .await
+}
+
 fn recover(cluster: &Cluster, namespace: &str, arguments: VolumeRecoverArgs) -> anyhow::Result<()> {
     let claims = BTreeSet::from_iter(arguments.claims);
     match arguments.file {
@@ -215,10 +332,13 @@ fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Res
         let time = i64::try_from(file.number)
             .ok()
             .and_then(|seconds| Timestamp::from_second(seconds).ok());
-        let kept = if file.is_kept {
-            "until it is deleted"
-        } else {
-            "for a day if space allows"
+        let kept = match &file.state {
+            Some(state) => format!(
+                "until {:.0} at most (state of {:.0})",
+                state.expires, state.time
+            ),
+            None if file.is_kept => "until it is deleted".to_owned(),
+            None => "for a day if space allows".to_owned(),
         };
         let time = match time {
             Some(time) if file.has_time() => time.to_string(),

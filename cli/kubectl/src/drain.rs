@@ -85,6 +85,9 @@ pub struct DrainArgs {
     /// Delete pods instead of evicting them, bypassing PodDisruptionBudgets
     #[arg(long)]
     disable_eviction: bool,
+    /// Switch replicated volumes over without first checking their replicas for damage
+    #[arg(long)]
+    skip_check: bool,
     #[arg(long, value_name = "SECONDS", help = flag_help::GRACE_PERIOD, default_value_t = -1, allow_negative_numbers = true)]
     grace_period: i64,
     #[arg(long, value_name = "DURATION", help = flag_help::TIMEOUT, value_parser = parse_duration, default_value = "0s")]
@@ -145,9 +148,10 @@ pub async fn drain(arguments: &DrainArgs) -> Result<()> {
     }
     for node in &nodes {
         let name = &node.target.key.name;
-        let pods = arguments.pods_to_evict(&session, name).await?;
+        let deadline = arguments.deadline();
+        let pods = arguments.verified_pods(&session, name, deadline).await?;
         if dry_run == DryRun::None {
-            arguments.evict_all(&session, name, &pods).await?;
+            arguments.evict_all(&session, name, &pods, deadline).await?;
         } else {
             volumes::announce(&session.client, name, &pods).await?;
             for pod in &pods {
@@ -241,6 +245,7 @@ impl DrainArgs {
             delete_emptydir_data,
             force,
             disable_eviction: false,
+            skip_check: false,
             grace_period: -1,
             timeout: Duration::ZERO,
             pod_selector: None,
@@ -249,7 +254,14 @@ impl DrainArgs {
         }
     }
 
-    /// Cordons a node, evicts its pods, and waits until they are gone, for at most `timeout`.
+    /// Sets `--skip-check`.
+    #[must_use]
+    pub fn with_skip_check(self, skip_check: bool) -> Self {
+        Self { skip_check, ..self }
+    }
+
+    /// Cordons a node, evicts its pods, and waits until they are gone, for at most `timeout`. The
+    /// check of replicas takes as long as their size requires, so it does not count.
     pub fn drain_node<'a>(
         mut self,
         session: &'a CliSession,
@@ -262,9 +274,35 @@ impl DrainArgs {
             for node in find_nodes(&self.nodes, session).await? {
                 set_unschedulable(session, &node, true, DryRun::None).await?;
             }
-            let pods = self.pods_to_evict(session, name).await?;
-            self.evict_all(session, name, &pods).await
+            let pods = self.verified_pods(session, name, None).await?;
+            self.evict_all(session, name, &pods, self.deadline()).await
         })
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        (!self.timeout.is_zero()).then(|| Instant::now() + self.timeout)
+    }
+
+    /// Returns the pods to evict, as soon as the replicas of their volumes are verified.
+    async fn verified_pods(
+        &self,
+        session: &CliSession,
+        node: &str,
+        deadline: Option<Instant>,
+    ) -> Result<Vec<Value>> {
+        let pods = self.pods_to_evict(session, node).await?;
+        if self.nodes.dry_run != DryRun::None {
+            return Ok(pods);
+        }
+
+        // Pods can be replaced during a long check.
+        let has_waited =
+            volumes::verify(&session.client, node, &pods, self.skip_check, deadline).await?;
+        if has_waited {
+            self.pods_to_evict(session, node).await
+        } else {
+            Ok(pods)
+        }
     }
 
     /// Returns the pods of a node that must be evicted. Fails if a pod needs another flag for that.
@@ -374,9 +412,14 @@ impl DrainArgs {
     }
 
     /// Evicts the pods and waits until they are gone, and their replicated volumes have moved.
-    async fn evict_all(&self, session: &CliSession, node: &str, pods: &[Value]) -> Result<()> {
+    async fn evict_all(
+        &self,
+        session: &CliSession,
+        node: &str,
+        pods: &[Value],
+        deadline: Option<Instant>,
+    ) -> Result<()> {
         let switchovers = volumes::announce(&session.client, node, pods).await?;
-        let deadline = (!self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
         for pod in pods {
             print_line(&format!("evicting pod {}", namespaced_name(pod)))?;
         }
@@ -492,6 +535,7 @@ mod tests {
             delete_emptydir_data,
             force,
             disable_eviction: false,
+            skip_check: false,
             grace_period: -1,
             timeout: Duration::ZERO,
             pod_selector: None,

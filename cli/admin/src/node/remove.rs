@@ -70,6 +70,9 @@ pub struct NodeRemoveArgs {
     /// Also evict pods with emptyDir volumes; their data is deleted
     #[arg(long)]
     delete_emptydir_data: bool,
+    /// Switch replicated volumes over without first checking their replicas for damage
+    #[arg(long)]
+    skip_check: bool,
     /// Time to wait until the pods are evicted, and again until new replicas are current; 0 waits forever
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     timeout: Duration,
@@ -118,7 +121,8 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         return delete_cluster(arguments, &session, host, installation).await;
     }
 
-    let drain = DrainArgs::ignoring_daemon_sets(arguments.force, arguments.delete_emptydir_data);
+    let drain = DrainArgs::ignoring_daemon_sets(arguments.force, arguments.delete_emptydir_data)
+        .with_skip_check(arguments.skip_check);
     let uncopied = if installation.is_some() {
         Vec::new()
     } else {
@@ -162,9 +166,13 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         let draining = async {
             drain.drain_node(&session, name, arguments.timeout).await?;
             let volumes = cluster_of(&session);
-            let timeout = arguments.timeout;
+            let NodeRemoveArgs {
+                timeout,
+                skip_check,
+                ..
+            } = *arguments;
             blocking(name, move |name| {
-                backup::move_replicas_off(&volumes, &name, timeout)
+                backup::move_replicas_off(&volumes, &name, timeout, skip_check)
             })
             .await?;
             // A drain takes long enough for a server or a node to fail, or for a volume or an image to be created.
@@ -357,12 +365,20 @@ async fn check(
     });
     let is_abandoned = arguments.abandon_volumes || arguments.delete_cluster;
     if !claims.is_empty() && !is_abandoned {
-        if let Some(advice) = remove_plan::failover_advice(&cluster, name, &volumes)
-            && !cluster.node(name).is_some_and(is_node_ready)
-        {
-            return message(format!(
-                "node {name} is lost, and still has volumes; {advice}. Run that first"
-            ));
+        if !cluster.node(name).is_some_and(is_node_ready) {
+            return message(
+                match remove_plan::failover_advice(&cluster, name, &volumes) {
+                    Some(advice) => format!(
+                        "node {name} is lost, and still has volumes; {advice}. Run that first"
+                    ),
+                    None => format!(
+                        "only node {name} has the volumes of these claims: {}; the node is lost, so \
+                     restore them with `orlop backup restore-volumes --from-node {name}`, delete \
+                     them, or use --abandon-volumes",
+                        claims.join(", ")
+                    ),
+                },
+            );
         }
         return message(format!(
             "only node {name} has the volumes of these claims: {}; move them with `orlop volume move CLAIM --to-node NODE`, delete them, or use --abandon-volumes",
