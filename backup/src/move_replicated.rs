@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api_typed::local_volume::{encode, node_of};
+use api_typed::node::scheduling_obstacle;
 use api_typed::object::Object as _;
 use api_typed::protection::{Hold, SKIP_CHECK};
 use api_typed::replicated_volume::{NO_ANSWER, Progress, Replicated};
@@ -116,8 +117,7 @@ pub fn check_replica_moves(
                 .with_context(context)?;
             abandon = abandoned_node(cluster, state, &nodes, to, adopt).with_context(context)?;
             if abandon.is_none()
-                && state.record.target() == Some(to)
-                && let Some(why) = state.copies().pod_obstacle()
+                && let Some(why) = scheduling_obstacle(&node)
             {
                 bail!(
                     "cannot move {}, because its pods could not run on node {to}: {why}",
@@ -597,12 +597,12 @@ impl ReplicaMoves {
 
         if request.to != state.record.source() {
             let copies = state.copies();
-            if request.abandon.is_some()
+            if (state.record.is_tied || state.record.target() == Some(request.to.as_str()))
                 && let Some(why) = copies.failover_warning()
             {
                 self.plan
                     .warnings
-                    .push(format!("{claim} moves although {why}"));
+                    .push(format!("{claim} is not protected: {why}"));
             }
             if let Some(warning) = copies.earlier_state_warning() {
                 self.plan.warnings.push(format!("{claim}: {warning}"));

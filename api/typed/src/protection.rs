@@ -189,12 +189,20 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// Returns why the pods must stay on the primary although a switchover is planned.
+    /// Returns why a drain must leave the pods on the primary.
     ///
     /// A volume that cannot switch over anyway has no hold, so that its node can still be drained.
+    pub fn drain_hold(&self) -> Option<Hold> {
+        if self.pod_obstacle().is_some() {
+            return None;
+        }
+        self.hold()
+    }
+
+    /// Returns why the pods must stay on the primary although a switchover is planned.
     pub fn hold(&self) -> Option<Hold> {
         let verification = self.record.verification?;
-        if self.missing_copy().is_some() || self.pod_obstacle().is_some() {
+        if self.missing_copy().is_some() {
             return None;
         }
 

@@ -128,6 +128,9 @@ pub struct Record {
     pub is_lease_revoked: bool,
     /// Why there is no replica, or why the pods could not follow a failover.
     pub obstacle: Option<Obstacle>,
+    /// Whether the other volumes of a pod keep it on the primary, however much room there is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_tied: bool,
     /// Claim without a replica on the primary that a pod of the volume also needs, so that a failover would not help.
     pub unreplicated_claim: Option<String>,
     /// Last takeover that may have lost writes.

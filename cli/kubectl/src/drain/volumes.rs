@@ -89,7 +89,7 @@ pub(super) async fn verify(
                 is_held |= state.copies().missing_copy().is_none();
                 continue;
             }
-            let Some(hold) = state.copies().hold() else {
+            let Some(hold) = state.copies().drain_hold() else {
                 continue;
             };
 

@@ -59,7 +59,7 @@ fn hold(call: &RequestContext<'_>, volume: &PersistentVolume, node: &Node) -> Op
     let copies = Copies::new(volume, &record, |name| {
         nodes.into_iter().find(|node| node.name() == name)
     });
-    copies.hold()
+    copies.drain_hold()
 }
 
 fn find<T: FromJson>(

@@ -230,6 +230,7 @@ fn assignment(volume: &Volume, record: &Record, node: &str, nodes: &Nodes) -> As
     Assignment {
         record: Record {
             obstacle: None,
+            is_tied: false,
             unreplicated_claim: None,
             last_failover: None,
             verification: None,

@@ -91,6 +91,7 @@ impl Group<'_> {
             if volume.record.obstacle.is_none() && volume.wants_automatic {
                 volume.record.obstacle.clone_from(&not_automatic);
             }
+            volume.record.is_tied = is_tied;
             volume.record.unreplicated_claim.clone_from(&unreplicated);
 
             // When the primary fails, its other pods can take the room for a while. That must not

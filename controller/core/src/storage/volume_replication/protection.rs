@@ -54,7 +54,12 @@ impl Group<'_> {
             volume.record.verification = Some(verification);
 
             let copies = volume.copies(nodes);
-            let can_begin = matches!(copies.hold(), Some(Hold::Checking(_)));
+            let hold = if is_requested {
+                copies.hold()
+            } else {
+                copies.drain_hold()
+            };
+            let can_begin = matches!(hold, Some(Hold::Checking(_)));
             if verification == Verification::Due && is_planned && can_begin {
                 let number = copies.next_check(now);
                 volume.record.verification = Some(Verification::Running(number));

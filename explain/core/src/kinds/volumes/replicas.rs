@@ -339,12 +339,13 @@ impl Replicated {
             return None;
         }
 
-        // A specific problem is the only alert. An optional replica that the nodes cannot keep at
-        // all stays a warning.
+        // A specific problem is the only alert. An optional replica stays a warning if the kernel or
+        // the definition of a pod rules a failover out.
         let specific = self.specific_finding(cx, id.clone(), settings);
         let is_final =
             |finding: &Finding| finding.verdict == Verdict::Broken || finding.reason == UNSUPPORTED;
-        if specific.as_ref().is_some_and(is_final) {
+        let is_ruled_out = self.record.is_tied && settings.replicate == Replicate::IfPossible;
+        if is_ruled_out || specific.as_ref().is_some_and(is_final) {
             return specific;
         }
         self.long_exposure(cx, id).or(specific)
@@ -369,9 +370,9 @@ impl Replicated {
                 Fix::guess("when its maintenance has ended, let the replica's node take pods again")
                     .command(format!("orlop uncordon {}", quote(target)))
             }
-            Exposure::PodsCannotFollow(_) => {
-                Fix::guess("make room for its pods on a second node, or turn the replica off")
-            }
+            Exposure::PodsCannotFollow(_) => Fix::guess(
+                "remove what keeps its pods from running on a second node, or turn the replica off",
+            ),
             Exposure::Incomplete | Exposure::Behind => Fix::guess(
                 "wait if `orlop status` shows that the copy catches up; otherwise write less to the \
                  volume, or give its nodes a faster network",
