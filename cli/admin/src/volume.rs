@@ -44,7 +44,8 @@ enum VolumeCommand {
     Failover(VolumeFailoverArgs),
     /// Compare both copies of replicated volumes in full, and repair damage. Their pods keep running
     Check(VolumeCheckArgs),
-    /// List the files of a volume that a restore, a move, a failover or a resynchronisation has replaced, use one of them again, or delete it
+    /// List the files of a volume that a restore, a move, a failover or a resynchronisation has
+    /// replaced, use one of them again, or delete it
     Recover(VolumeRecoverArgs),
 }
 
@@ -59,7 +60,8 @@ struct VolumeMoveArgs {
     /// Replace the file that this node has of a volume. It stays for a day if space allows
     #[arg(long)]
     overwrite: bool,
-    /// Use the file that this node has of a volume, instead of copying the present one; or its replica, if the present one is lost or damaged
+    /// Use the file that this node has of a volume, instead of copying the present one; or its
+    /// replica, if the present one is lost or damaged
     #[arg(long, conflicts_with = "overwrite")]
     adopt: bool,
     /// Switch over without first checking the replicas for damage
@@ -89,7 +91,8 @@ struct VolumeCheckArgs {
     /// Names of the PersistentVolumeClaims
     #[arg(required = true, value_name = "CLAIM")]
     claims: Vec<String>,
-    /// Overwrite the replica wherever no checksum tells which copy is right. This resumes a replication that has stopped
+    /// Overwrite the replica wherever no checksum tells which copy is right. This resumes a
+    /// replication that has stopped
     #[arg(long)]
     trust_primary: bool,
 }

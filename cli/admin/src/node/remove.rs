@@ -166,11 +166,8 @@ pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
         let draining = async {
             drain.drain_node(&session, name, arguments.timeout).await?;
             let volumes = cluster_of(&session);
-            let NodeRemoveArgs {
-                timeout,
-                skip_check,
-                ..
-            } = *arguments;
+            let timeout = arguments.timeout;
+            let skip_check = arguments.skip_check;
             blocking(name, move |name| {
                 backup::move_replicas_off(&volumes, &name, timeout, skip_check)
             })
@@ -373,7 +370,8 @@ async fn check(
                     ),
                     None => format!(
                         "only node {name} has the volumes of these claims: {}; the node is lost, so \
-                     restore them with `orlop backup restore-volumes --from-node {name}`, delete \
+                     restore them with `orlop backup restore-volumes --from-node {name}` (with \
+                     --repository and --key-file unless you ran `orlop backup enable`), delete \
                      them, or use --abandon-volumes",
                         claims.join(", ")
                     ),
