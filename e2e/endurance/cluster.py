@@ -17,7 +17,7 @@ BEHIND_NAT = ("home", "symmetric")
 BACKUP_KEY = "/var/lib/backup.key"
 STATEFUL = ("db", "web", "cache", "worker")
 # Reasons of findings about a node that still takes pods.
-ABOUT_REPLICAS = ("FailoverBlocked", "ReplicaBehind", "ReplicaUnsupported")
+ABOUT_REPLICAS = ("FailoverBlocked", "ReplicaBehind", "ReplicaUnprotected", "ReplicaUnsupported")
 
 # What a host runs besides Orlop, as its /etc/rc.local. The firewall lets in the documented ports.
 OTHER_SOFTWARE = {

@@ -4,23 +4,26 @@ The other file is intact, and must stay so (longhorn#3198, #7425, #1243).
 """
 
 import errno
+import json
 import os
+import re
 import time
 from pathlib import Path
 
 import pytest
 
-from lab.cluster import Namespace
+from lab.cluster import Cluster, Namespace
 from lab.hosts import Host, Lab
 from lab.installation import install
 from lab.local_cluster import LocalCluster
 from lab.waiting import eventually, ticks, wait_until
-from trials.replicas.claims import findings
+from trials.replicas.claims import findings, wait_for_finding
 from trials.replicas.files import ReplicaFile, needs_e2fsprogs, volume_directory
 from trials.replicas.workloads import Workload, start_workload, uncordon
 
 ROW = "invoice-4711-paid"
 DAMAGED_ROW = "invoice-4711-XXXX"
+PROGRESS = "checking its replica while its pods keep running"
 BLOCK_BYTES = 4096
 # Time in which a primary that has booted compares its file with the replica.
 COMPARISON_SECONDS = 60
@@ -127,9 +130,6 @@ def start_idle(cluster: LocalCluster, namespace: Namespace) -> tuple[Workload, P
     return workload, replica_file
 
 
-@pytest.mark.xfail(
-    raises=AssertionError, reason="A switchover promotes the replica without comparing it."
-)
 def test_replica_data(cluster: LocalCluster, namespace: Namespace) -> None:
     """After a drain, the application has its data, also if the replica was damaged."""
     workload, replica_file = start_idle(cluster, namespace)
@@ -156,3 +156,89 @@ def test_replica_deleted(cluster: LocalCluster, namespace: Namespace) -> None:
                 cluster.data_dir.glob(f"nodes/*/local-volumes/replicas/{replica_file.name}")
             )
             assert copies or workload.claim.status().get("state") != "current"
+
+
+def advice(cluster: Cluster, reason: str) -> list[str]:
+    """Waits for a finding, and returns the arguments of the last command in its message."""
+    return re.findall(r"`orlop ([^`]+)`", wait_for_finding(cluster, reason))[-1].split()
+
+
+def test_check_repairs(cluster: LocalCluster, namespace: Namespace) -> None:
+    """`volume check` repairs a replica and says so, while the pod keeps running."""
+    workload, replica_file = start_idle(cluster, namespace)
+    pod = workload.wait_for_pod()
+    assert "damage" not in namespace.orlop("volume", "check", "data").output
+
+    damage_row(replica_file)
+    assert "repaired" in namespace.orlop("volume", "check", "data").output
+    assert find_row(replica_file)
+    assert workload.running_pod() == pod
+
+
+def test_switchovers(cluster: LocalCluster, namespace: Namespace) -> None:
+    """Even kubectl waits for the check before it evicts a pod, and one flag skips the check."""
+    workload, replica_file = start_idle(cluster, namespace)
+    primary, replica = workload.claim.wait_until_protected()
+    damage_row(replica_file)
+
+    result = cluster.kubectl("drain", primary, "--ignore-daemonsets")
+    assert PROGRESS in result.output
+    workload.wait_for_pod(replica)
+    assert workload.shell("cat /data/row") == ROW
+    uncordon(cluster, primary)
+
+    workload.claim.wait_until_protected()
+    result = cluster.orlop("drain", replica, "--ignore-daemonsets", "--skip-check")
+    assert PROGRESS not in result.output
+    workload.wait_for_pod(primary)
+    uncordon(cluster, replica)
+
+    for node, flags in [(replica, ["--skip-check"]), (primary, [])]:
+        workload.claim.wait_until_protected()
+        result = namespace.orlop("volume", "move", "data", "--to-node", node, *flags)
+        assert (PROGRESS in result.output) == (not flags), result
+
+
+def test_both_copies(cluster: LocalCluster, namespace: Namespace) -> None:
+    """A damaged replica replaces a deleted primary, and fails checks until it is trusted."""
+    workload, replica_file = start_idle(cluster, namespace)
+    pod = workload.wait_for_pod()
+    (cluster.data_dir / "nodes/node-1/local-volumes" / replica_file.name).unlink()
+    damage_row(replica_file)
+    for attempt in eventually(60):
+        with attempt:
+            assert "unusable" in workload.claim.replication().sender
+
+    result = cluster.orlop("drain", "node-1", "--ignore-daemonsets", check=False)
+    assert not result.ok
+    assert "no pod was evicted" in result.output
+    assert workload.running_pod() == pod
+    uncordon(cluster, "node-1")
+
+    why = json.loads(namespace.orlop("why", "pvc/data", "-o", "json", check=False).stdout)
+    cluster.orlop(*why["findings"][0]["fixes"][0]["command"].split()[1:])
+    assert not namespace.orlop("volume", "check", "data", check=False).ok
+    wait_for_finding(cluster, "ReplicaDamaged")
+
+    namespace.orlop("volume", "check", "data", "--trust-primary")
+    assert workload.shell("cat /data/row") == DAMAGED_ROW
+
+
+@needs_e2fsprogs
+def test_earlier_state(lab: Lab) -> None:
+    """After a crash has spread damage to the replica, the advised command brings the data back."""
+    primary, primary_file, replica = start_on_hosts(lab)
+    workload = Workload(replica.claim.namespace)
+    cluster = workload.namespace.cluster
+    damage_row(primary_file)
+    power_cycle(primary)
+
+    command = advice(cluster, "ReplicaMismatch")
+    assert "state of" in workload.namespace.orlop("volume", "recover", "data").output
+    plan = json.loads(cluster.orlop(*command, "--dry-run", "--output", "json").stdout)
+    assert "its state of" in plan["dataLoss"][0]["reason"]
+    assert find_row(primary_file) is None
+
+    cluster.orlop(*command, "--yes")
+    assert workload.shell("cat /data/row") == ROW
+    workload.namespace.orlop("volume", "check", "data")

@@ -12,7 +12,8 @@ from trials.replicas.workloads import deployment_with_claims
 
 
 @pytest.mark.needs("ssh", "sshd")
-def test_node_remove(labs: Labs) -> None:
+@pytest.mark.parametrize("flags", [[], ["--skip-check"]], ids=["checked", "unchecked"])
+def test_node_remove(labs: Labs, flags: list[str]) -> None:
     """`node remove` moves a volume to its replica with all writes, and warns of the single copy."""
     # With a third node, there would be nothing to warn about.
     lab = labs.internet("a=public b=public laptop=home")
@@ -38,7 +39,9 @@ def test_node_remove(labs: Labs) -> None:
 
     # The write is not synced, so only a clean switchover keeps it.
     orlop("exec", "deployment/data", "--", "sh", "-c", "echo orders >/data/row")
-    assert "one copy" in orlop("node", "remove", "b").output
+    output = orlop("node", "remove", "b", *flags).output
+    assert "one copy" in output
+    assert ("checking its replica" in output) == (not flags)
 
     orlop("rollout", "status", "deployment/data", timeout=60)
     assert orlop("exec", "deployment/data", "--", "cat", "/data/row").output == "orders"

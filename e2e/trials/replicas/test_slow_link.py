@@ -2,8 +2,6 @@
 
 import time
 
-import pytest
-
 from lab import faults
 from lab.hosts import Lab
 from lab.installation import install
@@ -48,10 +46,6 @@ def test_cordon(lab: Lab) -> None:
     assert "successor" not in record
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="A first copy has no lag, and no finding measures how long a claim is unprotected.",
-)
 def test_first_copy(lab: Lab) -> None:
     """A required replica whose first copy cannot catch up is a finding within 6 minutes."""
     server, primary, _ = lab.hosts

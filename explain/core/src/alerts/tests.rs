@@ -472,3 +472,12 @@ fn an_unchecked_namespace_keeps_its_alerts_and_is_reported_while_others_fire() {
     assert_eq!(cluster.statuses(), ["firing", "firing"]);
     assert!(cluster.alerter.record().errors[0].contains("namespace shop"));
 }
+
+#[test]
+fn a_lack_of_protection_is_one_message_whatever_its_reasons_are() {
+    let mut cluster = Cluster::new(&[WEBHOOK]);
+    for reason in explain_types::replica::PROTECTION_REASONS {
+        cluster.run(20, &[crash(Verdict::Broken, reason, 0)]);
+    }
+    assert_eq!(cluster.statuses(), ["firing"]);
+}

@@ -1,5 +1,6 @@
 mod failover;
 mod placement;
+mod protection;
 
 use api::component::storage::PROVISIONED_BY;
 use api_typed::heartbeat::SilenceReport;
