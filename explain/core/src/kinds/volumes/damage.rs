@@ -120,10 +120,17 @@ impl<'a, 'c> Diagnosis<'a, 'c> {
         Some(self.broken(DAMAGED, &message, fixes))
     }
 
-    /// Returns the findings about repaired damage, and about differences that may have been damage.
+    /// Returns the findings about repaired damage, and about damage that may be unnoticed.
     pub fn notices(&self) -> Vec<Finding> {
         let id = ObjectId::of(self.claim);
         let mut findings = Vec::new();
+
+        if let Some(why) = self.copies.check_failure() {
+            let message = format!("could not be checked for damage: {why}");
+            let retry =
+                Fix::guess("remove that cause, and check it again").command(self.check_command());
+            findings.push(Finding::notice("ReplicaUnchecked", id.clone(), message).fix(retry));
+        }
 
         let mut repairs = Vec::new();
         let mut advice = "check that disk, and replace it if this happens again".to_owned();
