@@ -7,6 +7,7 @@
 mod block_group;
 mod free_blocks;
 mod inodes;
+mod inspect;
 mod layout;
 mod record;
 
@@ -17,6 +18,9 @@ use std::os::unix::fs::FileExt;
 
 use block_group::{BLOCKS_PER_GROUP, Group, RESERVED_INODES};
 pub(crate) use free_blocks::{estimate_unused, unused};
+pub(crate) use inspect::{
+    error_count, extents_of_root_file, free_among, is_truncated, unmount_checksum,
+};
 pub(crate) use layout::Layout;
 use record::{BLOCK_SIZE, Checksum, Record, offset_of};
 

@@ -9,7 +9,7 @@ use super::block_group::{Group, INODE_SIZE};
 use super::record::{BLOCK_SIZE, Checksum, Record, offset_of};
 
 /// Inode of the root directory.
-const ROOT: u32 = 2;
+pub(super) const ROOT: u32 = 2;
 /// Inode of the journal.
 pub(super) const JOURNAL: u32 = 8;
 /// Size of the fields of an inode after its first 128 bytes.
