@@ -234,9 +234,13 @@ impl LoopVolume {
     /// the next mount.
     ///
     /// # Errors
-    /// If the volume does not exist, or the space cannot be allocated.
+    /// If the volume does not exist or was truncated, or the space cannot be allocated.
     pub fn extend(&self, bytes: u64) -> io::Result<()> {
         let file = self.open()?;
+        // The file system would mount again, with zeros in place of the lost data.
+        if self.is_truncated()? {
+            return Err(io::Error::other("the file of the volume was truncated"));
+        }
         resize(
             &file,
             self.thin_layout()?,
@@ -430,6 +434,14 @@ impl LoopVolume {
             debug!(%error, path = ?self.path, "cannot disable discards; holes are filled later");
         }
         Ok(device)
+    }
+
+    /// Returns whether the file is empty, or shorter than its file system.
+    fn is_truncated(&self) -> io::Result<bool> {
+        match self.content {
+            Content::Ext4 => ext4::is_truncated(&File::open(&self.path)?),
+            Content::Block => Ok(self.size()? == Some(0)),
+        }
     }
 
     fn require_content(&self, content: Content) -> io::Result<()> {

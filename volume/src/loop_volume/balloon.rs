@@ -27,7 +27,7 @@ use crate::loop_device::LoopDevice;
 pub const MIN_FREE_BYTES: u64 = 32 << 20;
 
 /// Name of the balloon in the root directory, which pods do not see.
-const BALLOON: &str = "balloon";
+pub(super) const BALLOON: &str = "balloon";
 /// Name of a file in the root directory that exists if the balloon must stay empty.
 const FULL_MARKER: &str = "fully-allocated";
 const BLOCK_BYTES: u64 = 4096;

@@ -16,6 +16,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use nix::libc;
 use parking_lot::Mutex;
@@ -30,6 +31,10 @@ pub use rounds::{Options, Sink, copy, sync};
 use tracker::Position;
 pub(super) use tracker::Tracker;
 pub use tracker::{probe, remove_detached_trackers};
+
+/// Maximum time for which [`Changes::settle`] waits, and the interval at which it looks.
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
+const SETTLE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Blocks of a volume that remain to be copied. It neither keeps the volume attached nor locks its
 /// file.
@@ -57,6 +62,9 @@ struct Known {
     gap: Option<Gap>,
     /// File as it was when all its changes were last accounted for.
     file: Option<Fingerprint>,
+    /// All blocks that were written since [`Changes::start_history`]. A gap ends the history.
+    #[serde(default)]
+    history: Option<BlockSet>,
 }
 
 /// Reason why the recorded blocks may not be all the blocks that changed.
@@ -74,7 +82,7 @@ pub(super) enum Gap {
     Untraced,
 }
 
-/// State from which another process can continue to track changes, until the next boot.
+/// State from which another process can continue to track changes.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Suspended {
     tracker: Option<Position>,
@@ -171,6 +179,63 @@ impl Changes {
         self.state.lock().known.blocks.insert(range);
     }
 
+    /// Returns whether the block at an offset remains to be copied.
+    pub(super) fn contains(&self, offset: u64) -> bool {
+        self.state.lock().known.blocks.contains(offset)
+    }
+
+    /// Drains until the writes that are in flight now are recorded, or `is_done` returns `true`.
+    /// `is_done` is called after each drain. Returns `false` if the device stays busy.
+    pub(super) fn settle(&self, is_done: &mut dyn FnMut() -> bool) -> io::Result<bool> {
+        let began = Instant::now();
+        loop {
+            let is_busy = match &self.state.lock().tracker {
+                Some(tracker) => tracker.is_busy()?,
+                None => false,
+            };
+            self.drain()?;
+            if is_done() || !is_busy {
+                return Ok(true);
+            }
+            if began.elapsed() > SETTLE_TIMEOUT {
+                return Ok(false);
+            }
+            std::thread::sleep(SETTLE_INTERVAL);
+        }
+    }
+
+    /// Runs `write`, which changes the file without its device, and does not count that as a gap.
+    /// Nothing else may write the file meanwhile.
+    pub(super) fn write_directly(&self, write: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let written = write();
+        state.known.accept_change_time(&self.volume.path)?;
+        written
+    }
+
+    /// Begins to remember all written blocks, also after they were copied.
+    pub(super) fn start_history(&self) {
+        self.state.lock().known.history = Some(BlockSet::default());
+    }
+
+    pub(super) fn end_history(&self) {
+        self.state.lock().known.history = None;
+    }
+
+    pub(super) fn has_history(&self) -> bool {
+        self.state.lock().known.history.is_some()
+    }
+
+    /// Returns whether the history proves that nobody wrote the block at an offset.
+    pub(super) fn is_untouched(&self, offset: u64) -> bool {
+        let state = self.state.lock();
+        state
+            .known
+            .history
+            .as_ref()
+            .is_some_and(|written| !written.contains(offset))
+    }
+
     /// Returns the size of the blocks that remain to be copied.
     pub fn bytes(&self) -> u64 {
         self.state.lock().known.blocks.bytes()
@@ -234,12 +299,54 @@ impl Changes {
     }
 }
 
+// === impl Suspended ===
+
+impl Suspended {
+    /// Forgets the trace instance, which a reboot has removed. Returns whether there was one.
+    pub fn forget_tracker(&mut self) -> bool {
+        self.tracker.take().is_some()
+    }
+
+    /// Declares that nobody has written the volume since. Returns whether its file changed anyway.
+    pub fn assume_unwritten(&mut self, path: &Path) -> io::Result<bool> {
+        let previous = self.known.file;
+        self.known.accept_change_time(path)?;
+        Ok(previous != self.known.file)
+    }
+}
+
 // === impl Known ===
 
 impl Known {
     fn record_gap(&mut self, gap: Gap) {
         self.is_incomplete = true;
         self.gap.get_or_insert(gap);
+        if self.history.take().is_some() && gap != Gap::Replaced {
+            warn!(cause = %gap, "cannot finish verifying a promoted replica against its checksums");
+        }
+    }
+
+    /// Adds the blocks from a tracker's events. Returns `false` if events were lost.
+    fn add_events(&mut self, tracker: &mut Tracker) -> io::Result<bool> {
+        let Some(history) = &mut self.history else {
+            return tracker.drain(&mut self.blocks);
+        };
+        let mut written = BlockSet::default();
+        let has_all_events = tracker.drain(&mut written)?;
+        for range in written.ranges(u64::MAX) {
+            history.insert(range.clone());
+            self.blocks.insert(range);
+        }
+        Ok(has_all_events)
+    }
+
+    /// Updates the time in the fingerprint. Another inode or size remains a gap.
+    fn accept_change_time(&mut self, path: &Path) -> io::Result<()> {
+        let metadata = fs::metadata(path)?;
+        if let Some(file) = &mut self.file {
+            file.changed = (metadata.ctime(), metadata.ctime_nsec());
+        }
+        Ok(())
     }
 }
 
@@ -284,7 +391,7 @@ impl State {
             // The device holds the lock of the file, so nothing else can have changed the file if
             // the device is still attached.
             let is_attached = tracker.is_attached() && previous.inode == file.inode;
-            let has_all_events = tracker.drain(&mut self.known.blocks)?;
+            let has_all_events = self.known.add_events(tracker)?;
             if !has_all_events {
                 self.known.record_gap(Gap::LostEvents);
             }
@@ -329,8 +436,9 @@ impl Reader {
     pub fn read(&mut self, range: Range<u64>) -> io::Result<&mut [u8]> {
         // Direct I/O needs a buffer that is aligned to a block.
         let length = (range.end - range.start) as usize;
-        self.buffer
-            .resize(self.buffer.len().max(length + BLOCK as usize), 0);
+        if self.buffer.len() < length + BLOCK as usize {
+            self.buffer = vec![0; length + BLOCK as usize];
+        }
         let padding = self.buffer.as_ptr().addr().wrapping_neg() % BLOCK as usize;
         let data = &mut self.buffer[padding..padding + length];
 

@@ -124,7 +124,7 @@ impl LoopVolume {
         self.sync_dirs()
     }
 
-    fn replaced_path(&self, number: u64) -> PathBuf {
+    pub(super) fn replaced_path(&self, number: u64) -> PathBuf {
         let name = self.path.file_name().unwrap_or_default().display();
         self.dir()
             .join(REPLACED_DIR)

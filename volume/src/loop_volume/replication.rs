@@ -6,21 +6,31 @@
 //! - A *group* is a set of volumes that are cut at the same point in time.
 //! - Blocks are *staged* when the replica's node has stored them, but not yet committed their cut.
 //! - A *kept* file holds data that would otherwise be overwritten. Only a user deletes it.
+//! - A *resynchronization* updates a complete replica by comparing it with the volume, because the
+//!   written blocks are unknown. The replica keeps its previous cut as an [`EarlierState`].
+//! - A *full check* finds and repairs damage in both copies: see [`Check`].
 //!
 //! A process has at most one [`Source`] and one [`Replica`] for each volume. One node calls
 //! [`send_cut`] repeatedly on a stream, for which the other one runs [`serve`]. After an error,
 //! both close the stream. Timeouts are up to the stream.
 
+mod check;
+mod checksums;
 mod full_copy;
+mod guard;
+mod inherited;
 mod protocol;
 mod receiver;
+mod repair;
 mod replica;
 mod sender;
 mod source;
 mod successor;
+mod unused;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -30,9 +40,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::LoopVolume;
+pub use check::{Check, CheckReport, CheckStep};
+pub use guard::Refusal;
 pub use protocol::Stream;
 pub use receiver::{Receiver, serve};
-pub use replica::{Replica, State, Status};
+pub use replica::{EarlierState, Replica, ReplicaDamage, State, Status, export_state};
 pub use sender::send_cut;
 pub use source::Source;
 
@@ -150,6 +162,17 @@ impl Files {
 fn acquire<T>(state: &Mutex<T>) -> io::Result<MutexGuard<'_, T>> {
     let busy = || io::Error::new(ErrorKind::ResourceBusy, "the volume is still being copied");
     state.try_lock_for(LOCK_TIMEOUT).ok_or_else(busy)
+}
+
+/// Opens a private file for reading and writing, and creates it if necessary.
+fn create(path: &Path) -> io::Result<File> {
+    File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)
 }
 
 fn random() -> io::Result<u64> {

@@ -141,6 +141,18 @@ impl Client {
         })
     }
 
+    /// Copies an earlier state of the node's replica to the [kept](VolumeId::kept) file with the
+    /// same number, unless that file exists.
+    ///
+    /// # Errors
+    /// If the replica has no such state, or the node has no room for the copy.
+    pub fn export_state(&mut self, volume: &VolumeId, number: u64) -> io::Result<()> {
+        self.execute(&Request::ExportState {
+            volume: volume.clone(),
+            number,
+        })
+    }
+
     /// Lists volumes at one point in time. If the previous listing was of the same volumes, the
     /// node also keeps a copy of the files that have changed since the first one.
     ///

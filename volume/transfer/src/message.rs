@@ -43,6 +43,10 @@ pub enum Request {
         volume: VolumeId,
         number: u64,
     },
+    ExportState {
+        volume: VolumeId,
+        number: u64,
+    },
     /// For each volume, the responses are `Volume` and its entries. The last one is `Done`.
     List {
         volumes: Vec<VolumeId>,

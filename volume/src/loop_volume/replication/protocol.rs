@@ -4,6 +4,9 @@
 //! cut at the same time. To transfer a cut of a group, the source sends `Begin`, then any number of
 //! `Compare` and `Write` requests, and finally `Commit`.
 //!
+//! A step of a full check is `Begin` with one volume, and then `Check`, `Read` or `FinishCheck`.
+//! Earlier releases lack these requests, and the fields that have defaults.
+//!
 //! ```text
 //! frame = length: u32 | message as JSON | length: u32 | data, compressed with zstd
 //! ```
@@ -15,7 +18,8 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::VolumeId;
+use super::checksums::Checksum;
+use super::{Refusal, VolumeId};
 
 /// Number of bytes that one hash covers.
 pub(super) const CHUNK: u64 = 128 << 10;
@@ -25,6 +29,10 @@ pub(super) const MAX_HASHES: usize = 256;
 pub(super) const MAX_EXTENTS: usize = 4096;
 /// Maximum size of the data of a request.
 pub(super) const MAX_DATA_BYTES: usize = 4 << 20;
+/// Maximum number of blocks in a `Read` request.
+pub(super) const MAX_READ_BLOCKS: usize = 256;
+/// Maximum length of the other node's error message.
+const MAX_MESSAGE_CHARS: usize = 500;
 const MAX_JSON_BYTES: usize = 1 << 20;
 const COMPRESSION_LEVEL: i32 = 1;
 
@@ -67,7 +75,41 @@ pub(super) enum Request {
     Write(Vec<Extent>),
     /// Makes the staged blocks of all volumes a cut. `age` is the time since the volumes had
     /// that state.
-    Commit { cuts: Vec<Cut>, age: Duration },
+    Commit {
+        cuts: Vec<Cut>,
+        age: Duration,
+        #[serde(default)]
+        undo: Vec<Undo>,
+    },
+    /// Asks which blocks of the last cut, from an offset on, do not have these checksums. `None`
+    /// stands for a block that the source cannot read.
+    Check {
+        offset: u64,
+        checksums: Vec<Option<Checksum>>,
+    },
+    /// Asks for the blocks of the last cut at these offsets.
+    Read(Vec<u64>),
+    /// Says that `Check` requests have covered all blocks with data.
+    FinishCheck,
+}
+
+/// Whether a replica keeps its state from before a cut as an earlier state.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Undo {
+    No,
+    IfPossible,
+    /// The cut fails if the state cannot be kept.
+    Required,
+}
+
+/// Block of a replica that differs from the source's block.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Difference {
+    pub offset: u64,
+    /// Checksum of the block on the replica's disk. `None` if the block is unreadable.
+    pub replica: Option<Checksum>,
+    /// Checksum that the block had when it arrived, if that is known.
+    pub stored: Option<Checksum>,
 }
 
 /// Answer of the replica to a [`Request`].
@@ -77,7 +119,22 @@ pub(super) enum Response {
     Differing(Vec<ChunkOffset>),
     Written,
     Acknowledged,
-    Failed { is_full: bool, message: String },
+    Checked {
+        differences: Vec<Difference>,
+        /// First offset after the checked blocks at which the replica has data.
+        next_data: Option<u64>,
+    },
+    /// The blocks that `Read` asked for. They travel as the data of the frame.
+    Blocks {
+        #[serde(skip)]
+        data: Vec<u8>,
+    },
+    Failed {
+        is_full: bool,
+        #[serde(default)]
+        has_too_many_differences: bool,
+        message: String,
+    },
 }
 
 /// What a source says about its volume.
@@ -103,6 +160,15 @@ pub(super) struct ReplicaState {
     /// Random number that changes whenever staged blocks are dropped.
     #[serde(rename = "staging")]
     pub staging_token: u64,
+    /// Whether the node knows the requests of a full check.
+    #[serde(default)]
+    pub can_check: bool,
+    /// Size of the replica in bytes.
+    #[serde(default)]
+    pub size: Option<u64>,
+    /// Number of errors that the file system in the replica recorded.
+    #[serde(default)]
+    pub error_count: Option<u32>,
 }
 
 /// Range of whole blocks of a volume. The data of the frame holds the contents of the extents, one
@@ -130,6 +196,42 @@ pub(super) fn invalid() -> io::Error {
         ErrorKind::InvalidData,
         "the other node has sent an invalid message",
     )
+}
+
+/// Sends a request, and returns the response with its data. `Failed` becomes an error.
+pub(super) fn call(
+    stream: &mut dyn Stream,
+    request: &Request,
+    data: &[u8],
+) -> io::Result<(Response, Vec<u8>)> {
+    send(stream, request, data)?;
+    let (response, data) = receive(stream)?;
+    let Response::Failed {
+        is_full,
+        has_too_many_differences,
+        message,
+    } = response
+    else {
+        return Ok((response, data));
+    };
+    if has_too_many_differences {
+        return Err(Refusal::TooManyDifferences.into());
+    }
+
+    let kind = if is_full {
+        ErrorKind::StorageFull
+    } else {
+        ErrorKind::Other
+    };
+    let message: String = message
+        .chars()
+        .filter(|character| !character.is_control())
+        .take(MAX_MESSAGE_CHARS)
+        .collect();
+    Err(io::Error::new(
+        kind,
+        format!("the node of the replica has failed: {message}"),
+    ))
 }
 
 /// Writes one frame, and flushes the stream.

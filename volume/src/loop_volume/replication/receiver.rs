@@ -6,19 +6,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::VolumeId;
+use super::checksums::WINDOW;
 use super::protocol::{
-    self, Extent, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response, Stream, invalid,
+    self, Extent, MAX_EXTENTS, MAX_HASHES, MAX_READ_BLOCKS, Offer, Request, Response, Stream, Undo,
+    invalid,
 };
 use super::replica::{self, Locked, Replica};
+use super::{Refusal, VolumeId};
+use crate::loop_volume::changes::BLOCK;
 
 /// Maximum number of volumes in a group.
 const MAX_VOLUMES: usize = 256;
 /// Maximum size of a volume in bytes: the limit of ext4 with 32-bit block numbers.
 const MAX_SIZE: u64 = 1 << 44;
+/// Disk space that an earlier state of even the smallest volume may take.
+const MIN_UNDO_LIMIT: u64 = 1 << 30;
 
 /// Decisions of the node, for one peer. No replica is locked during a call, except during
-/// `require_space`.
+/// `require_space` and `undo_limit`.
 pub trait Receiver {
     /// Returns the replica of a volume, if the peer may write it now, with this size. It is called
     /// for each request.
@@ -35,6 +40,11 @@ pub trait Receiver {
 
     /// Returns whether a cut of these volumes, which is on the disk, may be acknowledged.
     fn acknowledge(&self, volumes: &[VolumeId]) -> bool;
+
+    /// Returns the disk space that an earlier state of a volume with this size may take.
+    fn undo_limit(&self, size: u64) -> u64 {
+        MIN_UNDO_LIMIT.max(size / 4)
+    }
 }
 
 struct Connection<'a> {
@@ -64,10 +74,15 @@ pub fn serve(stream: &mut dyn Stream, receiver: &dyn Receiver) -> io::Result<()>
         };
 
         match connection.handle(request, &data) {
+            Ok(ref response @ Response::Blocks { ref data }) => {
+                protocol::send(stream, response, data)?
+            }
             Ok(response) => protocol::send(stream, &response, &[])?,
             Err(error) => {
                 let response = Response::Failed {
                     is_full: error.kind() == ErrorKind::StorageFull,
+                    has_too_many_differences: Refusal::of(&error)
+                        == Some(&Refusal::TooManyDifferences),
                     message: error.to_string(),
                 };
                 protocol::send(stream, &response, &[])?;
@@ -145,14 +160,37 @@ impl Connection<'_> {
             Request::Write(extents) if extents.len() <= MAX_EXTENTS => {
                 self.write(group, &extents, data)
             }
-            Request::Commit { cuts, age } if cuts.len() == group.len() => {
+            Request::Commit {
+                cuts,
+                age,
+                mut undo,
+            } if cuts.len() == group.len() => {
+                // The source of an earlier release does not say what to keep, and could not
+                // override a refusal.
+                for offer in self.group.iter().skip(undo.len()) {
+                    undo.push(match offer.base {
+                        Some(_) => Undo::No,
+                        None => Undo::IfPossible,
+                    });
+                }
+
                 let needed = group
                     .iter()
                     .zip(&self.group)
                     .map(|(replica, offer)| replica.bytes_to_apply(offer));
                 self.require_space(needed.sum::<io::Result<u64>>()?)?;
-                replica::commit(group, &self.group, &cuts, age)?;
+                replica::commit(group, &self.group, &cuts, age, &undo, self.receiver)?;
                 Ok(Response::Acknowledged)
+            }
+            Request::Check { offset, checksums } if checksums.len() as u64 <= WINDOW / BLOCK => {
+                group[0].check(offset, &checksums)
+            }
+            Request::Read(offsets) if offsets.len() <= MAX_READ_BLOCKS => Ok(Response::Blocks {
+                data: group[0].read(&offsets)?,
+            }),
+            Request::FinishCheck => {
+                group[0].finish_check()?;
+                Ok(Response::Written)
             }
             _ => Err(invalid()),
         }
@@ -202,9 +240,9 @@ impl Connection<'_> {
             pieces[*volume_index].push((range.clone(), blocks));
         }
 
-        for (replica, pieces) in group.iter_mut().zip(pieces) {
+        for ((replica, offer), pieces) in group.iter_mut().zip(&self.group).zip(pieces) {
             if !pieces.is_empty() {
-                replica.stage(&pieces, &|bytes| self.require_space(bytes))?;
+                replica.stage(offer.size, &pieces, &|bytes| self.require_space(bytes))?;
             }
         }
         Ok(Response::Written)

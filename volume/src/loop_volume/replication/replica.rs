@@ -11,11 +11,16 @@
 //!
 //! After a crash, a volume repeats step 3 if the empty file exists, and otherwise drops its staged
 //! blocks.
+//!
+//! The checksum of each block is computed when the block arrives, and is staged and applied with it.
+
+mod earlier;
+mod integrity;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::slice;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -24,12 +29,18 @@ use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{Advice, fadvise};
 use serde::{Deserialize, Serialize};
 
-use super::protocol::{self, CHUNK, Cut, Offer, ReplicaState, invalid};
-use super::{Files, Source, VolumeId, acquire, random};
+use super::checksums::{self, ChecksumFile};
+use super::protocol::{CHUNK, Cut, Offer, ReplicaState, Undo, invalid};
+use super::{Files, Receiver, Source, VolumeId, acquire, create, random};
 use crate::loop_volume::changes::{BLOCK, BlockSet, Reader};
 use crate::loop_volume::{disable_copy_on_write, extents};
+pub use earlier::{EarlierState, export_state};
+use earlier::{SavedBlocks, UndoLog};
+pub use integrity::ReplicaDamage;
 
 const STAGED: &str = "staged";
+const STAGED_CHECKSUMS: &str = "staged-checksums";
+pub(super) const CHECKSUMS: &str = "checksums";
 const PREPARED: &str = "prepared";
 const COMMITTED: &str = "committed";
 /// Extension of the file with the record of the last cut. A replica without it is partial.
@@ -41,6 +52,8 @@ pub struct Replica {
     inner: Mutex<Inner>,
     /// Status as of the last request, which can be read during the next one.
     status: Mutex<Option<Status>>,
+    earlier_states: Mutex<Vec<EarlierState>>,
+    damage: Mutex<Option<ReplicaDamage>>,
 }
 
 /// How much a replica has of its volume.
@@ -70,7 +83,8 @@ pub struct Status {
 struct Inner {
     /// Whether `cut` was read from the disk, and no commit is unfinished.
     is_recovered: bool,
-    exists: bool,
+    /// `None` if the replica does not exist.
+    file: Option<ExpectedFile>,
     /// Last committed cut and its time. `None` until the first copy is complete.
     cut: Option<(Cut, SystemTime)>,
     cut_at: Option<Instant>,
@@ -79,6 +93,15 @@ struct Inner {
     /// See [`ReplicaState::staging_token`]. `None` until a source begins a cut.
     staging: Option<u64>,
     staged: BlockSet,
+    logs: Vec<UndoLog>,
+    saved_blocks: SavedBlocks,
+}
+
+/// Metadata that the file of a replica has unless something else changed the file.
+#[derive(Clone, Copy)]
+struct ExpectedFile {
+    inode: u64,
+    size: u64,
 }
 
 /// Description of a cut on the disk, with all that is needed to apply the cut after a crash.
@@ -91,6 +114,9 @@ struct Record {
     size: u64,
     is_thin: bool,
     staged: Vec<Range<u64>>,
+    /// Logs of the earlier states, the oldest first.
+    #[serde(default)]
+    logs: Vec<UndoLog>,
 }
 
 /// Replica that no other thread changes.
@@ -118,15 +144,26 @@ pub(super) fn commit(
     offers: &[Offer],
     cuts: &[Cut],
     age: Duration,
+    undo: &[Undo],
+    receiver: &dyn Receiver,
 ) -> io::Result<()> {
     let files = group.first().ok_or_else(invalid)?.files;
     let time = time_before(age);
     let cut_at = Instant::now().checked_sub(age);
     let commit = random()?;
 
-    let mut records = Vec::new();
-    for ((replica, offer), cut) in group.iter_mut().zip(offers).zip(cuts) {
+    for replica in group.iter() {
         replica.require_begun()?;
+    }
+    let logs = earlier::prepare(group, offers, undo, receiver)?;
+
+    let mut records = Vec::new();
+    for (((replica, offer), cut), logs) in group.iter_mut().zip(offers).zip(cuts).zip(logs) {
+        // Applying the cut would extend a truncated file again, and so hide the damage.
+        replica.verify_file()?;
+        replica.require_begun()?;
+        replica.open_incoming_checksums(offer.size)?.sync()?;
+
         let staged = replica.inner.staged.ranges(u64::MAX).collect();
         let record = Record {
             cut: *cut,
@@ -135,6 +172,7 @@ pub(super) fn commit(
             size: offer.size,
             is_thin: offer.is_thin,
             staged,
+            logs,
         };
         // If anything below fails, the next user of the replica recovers it from the disk.
         replica.inner.is_recovered = false;
@@ -190,16 +228,6 @@ fn files_with_extension(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>>
     Ok(paths)
 }
 
-fn create(path: &Path) -> io::Result<File> {
-    File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(path)
-}
-
 /// Writes a file to the disk, and removes it from the page cache.
 fn sync_and_uncache(file: &File) -> io::Result<()> {
     file.sync_all()?;
@@ -245,6 +273,8 @@ impl Replica {
             files: Files::new(node_dir, volume)?,
             inner: Mutex::default(),
             status: Mutex::default(),
+            earlier_states: Mutex::default(),
+            damage: Mutex::default(),
         })
     }
 
@@ -255,9 +285,11 @@ impl Replica {
     /// If such a cut cannot be finished, for example on a full disk.
     pub fn status(&self) -> io::Result<Status> {
         let cached_status = *self.status.lock();
-        match cached_status {
-            Some(status) => Ok(status),
-            None => Ok(self.lock()?.status()),
+        match (self.inner.try_lock(), cached_status) {
+            (Some(inner), _) => Ok(self.verified(inner)?.status()),
+            // The request in progress has just looked at the file.
+            (None, Some(status)) => Ok(status),
+            (None, None) => Ok(self.lock()?.status()),
         }
     }
 
@@ -294,7 +326,7 @@ impl Replica {
     /// Unless the file is detached, and has not changed since its last acknowledged cut.
     pub fn demote(&self, source: &Source) -> io::Result<()> {
         let mut locked = self.lock()?;
-        if locked.inner.exists {
+        if locked.inner.file.is_some() {
             return Err(ErrorKind::AlreadyExists.into());
         }
 
@@ -313,6 +345,7 @@ impl Replica {
                 size,
                 is_thin,
                 staged: Vec::new(),
+                logs: Vec::new(),
             };
             self.files.write(CUT, &record)?;
             fs::rename(&volume.path, &replica.path)?;
@@ -349,14 +382,20 @@ impl Replica {
     }
 
     fn lock(&self) -> io::Result<Locked<'_>> {
+        self.verified(acquire(&self.inner)?)
+    }
+
+    /// Brings the state in memory in line with the files.
+    fn verified<'a>(&'a self, inner: MutexGuard<'a, Inner>) -> io::Result<Locked<'a>> {
         let mut locked = Locked {
             replica: self,
             files: &self.files,
-            inner: acquire(&self.inner)?,
+            inner,
         };
         if !locked.inner.is_recovered {
             locked.recover()?;
         }
+        locked.verify_file()?;
         Ok(locked)
     }
 
@@ -399,6 +438,11 @@ impl Locked<'_> {
             );
         }
 
+        // The states stay while the primary is in doubt, which is when the user needs them.
+        if offer.base.is_some() {
+            self.expire_logs(SystemTime::now())?;
+        }
+
         // The staged blocks are only useful if the source knows which blocks they are.
         let staging = match self.inner.staging {
             Some(staging) if offer.staging_token == Some(staging) => staging,
@@ -411,7 +455,7 @@ impl Locked<'_> {
         if self.inner.cut.is_none() {
             self.files.replica.create_dir()?;
             let file = create(&self.files.replica.path)?;
-            self.inner.exists = true;
+            self.load()?;
             disable_copy_on_write(&file);
             let needed_bytes = if offer.is_thin {
                 0
@@ -419,13 +463,23 @@ impl Locked<'_> {
                 missing_bytes(&file, offer.size)?
             };
             require_space(needed_bytes)?;
-            resize_replica(&file, offer.size, offer.is_thin)?;
+            let resized = resize_replica(&file, offer.size, offer.is_thin);
+            self.load().and(resized)?;
+
+            // The source starts over, so it compares or sends every block with data.
+            if self.inner.staging.is_none() {
+                self.files.remove(CHECKSUMS)?;
+                self.update_checksums(offer.size, ChecksumFile::set_complete)?;
+            }
         }
 
         self.inner.staging = Some(staging);
         Ok(ReplicaState {
             cut: self.inner.cut.map(|(cut, _)| cut),
             staging_token: staging,
+            can_check: true,
+            size: Some(self.size()),
+            error_count: self.error_count(),
         })
     }
 
@@ -435,44 +489,25 @@ impl Locked<'_> {
         self.inner.cut_at = Instant::now().checked_sub(age);
     }
 
-    /// Returns the offsets of the chunks whose hashes differ from `hashes`. Staged blocks count as
-    /// if they were already applied.
-    pub fn differing(&self, size: u64, hashes: &[(u64, u128)]) -> io::Result<Vec<u64>> {
-        self.require_begun()?;
-        let mut replica = Reader::open(&self.files.replica.path)?;
-        let mut staged = if self.inner.staged.bytes() > 0 {
-            Some(Reader::open(&self.files.path(STAGED))?)
-        } else {
-            None
-        };
-
-        let mut differing = Vec::new();
-        for &(start, hash) in hashes {
-            let volume_end = size.next_multiple_of(BLOCK);
-            let range = start..start.saturating_add(CHUNK).min(volume_end);
-            check_range(&range, size)?;
-            let chunk = replica.read(range.clone())?;
-            for (offset, block) in range
-                .step_by(BLOCK as usize)
-                .zip(chunk.chunks_mut(BLOCK as usize))
-            {
-                if let Some(staged) = &mut staged
-                    && self.inner.staged.contains(offset)
-                {
-                    block.copy_from_slice(staged.read(offset..offset + BLOCK)?);
-                }
-            }
-
-            if protocol::hash(chunk) != hash {
-                differing.push(start);
-            }
-        }
-        Ok(differing)
+    /// Returns the size of the replica in bytes.
+    fn size(&self) -> u64 {
+        self.inner.file.map_or(0, |file| file.size)
     }
 
-    /// Stages blocks durably. Those without data are holes.
+    /// Opens the file for the checksums of the arriving blocks of a volume with this size.
+    fn open_incoming_checksums(&self, size: u64) -> io::Result<ChecksumFile> {
+        let extension = if self.inner.cut.is_some() {
+            STAGED_CHECKSUMS
+        } else {
+            CHECKSUMS
+        };
+        ChecksumFile::open(&self.files.path(extension), size)
+    }
+
+    /// Stages blocks of a volume with this size durably. Blocks without data are holes.
     pub fn stage(
         &mut self,
+        size: u64,
         pieces: &[(Range<u64>, &[u8])],
         require_space: RequireSpace<'_>,
     ) -> io::Result<()> {
@@ -495,13 +530,20 @@ impl Locked<'_> {
         require_space(needed_bytes)?;
 
         let target = staged.as_ref().unwrap_or(&replica);
+        let incoming_checksums = self.open_incoming_checksums(size)?;
         for (range, data) in pieces {
             let changed = if data.is_empty() {
                 // A hole only changes the parts of the range in which the replica has data.
-                extents::punch(target, &extents::data_within(target, range.clone())?)?;
-                extents::data_within(&replica, range.clone())?
+                let punched = extents::data_within(target, range.clone())?;
+                extents::punch(target, &punched)?;
+                let changed = extents::data_within(&replica, range.clone())?;
+                for range in punched.iter().chain(&changed) {
+                    incoming_checksums.write_zeros(range)?;
+                }
+                changed
             } else {
                 target.write_all_at(data, range.start)?;
+                incoming_checksums.write(range.start, &checksums::of_blocks(data))?;
                 vec![range.clone()]
             };
             if staged.is_some() {
@@ -509,6 +551,10 @@ impl Locked<'_> {
                     self.inner.staged.insert(range);
                 }
             }
+        }
+        if staged.is_none() && !size.is_multiple_of(BLOCK) {
+            // The last block reaches beyond the end of the volume.
+            replica.set_len(size)?;
         }
         sync_and_uncache(target)
     }
@@ -549,6 +595,7 @@ impl Locked<'_> {
     fn keep(&mut self) -> io::Result<u64> {
         self.inner.is_recovered = false;
         let number = self.files.keep(&self.files.replica)?;
+        self.files.remove(CUT)?;
         self.recover()?;
         Ok(number)
     }
@@ -556,8 +603,9 @@ impl Locked<'_> {
     /// Finishes or drops an interrupted cut, and reads the state from the disk.
     fn recover(&mut self) -> io::Result<()> {
         self.inner.is_recovered = false;
+        self.inner.saved_blocks.clear();
         if let Some(record) = self.files.read::<Record>(PREPARED)? {
-            if commit_path(self.files, record.commit).try_exists()? {
+            if commit_path(self.files, record.commit).try_exists()? && self.can_apply(&record)? {
                 self.apply(&record)?;
             }
             self.files.remove(PREPARED)?;
@@ -572,20 +620,49 @@ impl Locked<'_> {
         self.load()
     }
 
+    /// Returns whether the file was neither deleted nor truncated since a cut was prepared.
+    fn can_apply(&self, record: &Record) -> io::Result<bool> {
+        let min_size = match self.files.read::<Record>(CUT)? {
+            Some(previous) => previous.size.min(record.size),
+            None => record.size,
+        };
+        Ok(self.files.replica.size()? >= Some(min_size))
+    }
+
     fn drop_staged(&mut self) -> io::Result<()> {
         self.inner.staging = None;
+        self.remove_staged_files()
+    }
+
+    fn remove_staged_files(&mut self) -> io::Result<()> {
         self.inner.staged = BlockSet::default();
+        atomic_file::ignore_not_found(fs::remove_file(self.files.path(STAGED_CHECKSUMS)))?;
         self.files.remove(STAGED)
     }
 
     fn load(&mut self) -> io::Result<()> {
-        self.inner.exists = self.files.replica.size()?.is_some();
-        if !self.inner.exists {
+        let metadata = atomic_file::if_exists(fs::metadata(&self.files.replica.path))?;
+        if metadata.is_none() {
+            // A promotion also leaves a record without a file.
+            if self.files.path(CUT).try_exists()? && self.files.volume.size()?.is_none() {
+                self.report(ReplicaDamage::Deleted);
+            }
             self.files.remove(CUT)?;
+            self.files.remove(CHECKSUMS)?;
         }
 
-        // If the cut is the same, keep the time in memory: `confirm` may have advanced it.
         let record = self.files.read::<Record>(CUT)?;
+        self.inner.file = metadata.map(|metadata| ExpectedFile {
+            inode: metadata.ino(),
+            size: record.as_ref().map_or(metadata.len(), |record| record.size),
+        });
+        self.inner.logs = record
+            .iter()
+            .flat_map(|record| record.logs.clone())
+            .collect();
+        self.remove_unused_logs()?;
+
+        // If the cut is the same, keep the time in memory: `confirm` may have advanced it.
         if self.inner.cut.map(|(cut, _)| cut) != record.as_ref().map(|record| record.cut) {
             self.inner.cut = record.map(|record| (record.cut, record.time));
             self.inner.cut_at = None;
@@ -615,22 +692,25 @@ impl Locked<'_> {
         crash_point()?;
         resize_replica(&replica, record.size, record.is_thin)?;
         sync_and_uncache(&replica)?;
+        self.update_checksums(record.size, |file| {
+            for window in record.staged.iter().flat_map(checksums::windows) {
+                let staged = checksums::stored(&self.files.path(STAGED_CHECKSUMS), &window);
+                file.write(window.start, &staged)?;
+            }
+            file.sync()
+        })?;
 
         fs::rename(self.files.path(PREPARED), self.files.path(CUT))?;
         self.files.replica.sync_dirs()?;
         crash_point()?;
-        self.inner.staged = BlockSet::default();
-        self.files.remove(STAGED)
+        self.remove_staged_files()
     }
 
     fn status(&self) -> Status {
         let Inner {
-            exists,
-            cut,
-            cut_at,
-            ..
+            file, cut, cut_at, ..
         } = *self.inner;
-        let state = match (exists, cut) {
+        let state = match (file.is_some(), cut) {
             (false, _) => State::Missing,
             (true, None) => State::Partial,
             (true, Some(_)) => State::Complete,
@@ -651,5 +731,6 @@ impl Drop for Locked<'_> {
             None
         };
         *self.replica.status.lock() = status;
+        *self.replica.earlier_states.lock() = self.inner.logs.iter().map(UndoLog::state).collect();
     }
 }

@@ -1,8 +1,7 @@
 //! Sends a cut of a group of volumes.
 //!
 //! 1. `Begin` asks what the replicas have. For an idle group, that is the whole cut.
-//! 2. `Compare` finds the chunks that differ: in the whole volume if the written blocks are
-//!    unknown, and otherwise in one random sample.
+//! 2. `Compare` finds the chunks that differ, if the written blocks are unknown.
 //! 3. `Write` stages the blocks that differ or were written.
 //! 4. `Commit` makes the staged blocks the new state of all replicas.
 
@@ -10,6 +9,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
+use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -18,17 +18,15 @@ use rustix::fs::{SeekFrom, seek};
 use super::full_copy::Cause;
 use super::protocol::{
     self, CHUNK, Cut, Extent, MAX_DATA_BYTES, MAX_EXTENTS, MAX_HASHES, Offer, Request, Response,
-    Stream, invalid,
+    Stream, Undo, invalid,
 };
 use super::source::{Progress, Source};
-use super::{acquire, random};
+use super::{Refusal, acquire, random};
 use crate::loop_volume::changes::{self, BLOCK, Changes, Options, Reader};
 use crate::loop_volume::{Freezer, extents};
 
 /// Maximum number of holes of a volume that one cut sends.
 const HOLES_PER_CUT: usize = 128;
-/// Maximum length of the other node's error message.
-const MAX_MESSAGE_CHARS: usize = 500;
 
 struct Sender<'a> {
     stream: &'a mut dyn Stream,
@@ -45,6 +43,16 @@ struct Member<'a> {
     reader: Reader,
     size: u64,
     is_thin: bool,
+    inode: u64,
+    /// Whether the user accepted the file before this cut began.
+    is_accepted: bool,
+    /// Whether a restore replaced the file since the last cut.
+    is_restored: bool,
+    /// Last cut of the replica.
+    replica_cut: Option<Cut>,
+    /// Number of recorded file system errors beyond which the cut is refused.
+    max_error_count: Option<u32>,
+    undo: Undo,
 }
 
 /// Sends one cut of a group to the node `peer`, and waits for its acknowledgement. The replicas
@@ -53,7 +61,8 @@ struct Member<'a> {
 ///
 /// # Errors
 /// `Unsupported` if the kernel cannot record writes. `StorageFull` if a disk is full. `TimedOut` if
-/// the volumes are written too fast. `Interrupted` once `is_cancelled` is set.
+/// the volumes are written too fast. `Interrupted` once `is_cancelled` is set. A [`Refusal`] if a
+/// volume may be damaged.
 pub fn send_cut(
     group: &[&Source],
     peer: &str,
@@ -70,17 +79,8 @@ pub fn send_cut(
     let mut members = Vec::new();
     for (source, progress) in group.iter().zip(&mut locked) {
         source.adopt_successor(peer, progress)?;
-        source.changes.track()?;
-        source.require_no_errors(progress)?;
-        let reader = Reader::open(&source.files.volume.path)?;
-        let is_thin = source.files.volume.is_thin()?;
-        members.push(Member {
-            source,
-            progress,
-            size: reader.file.metadata()?.len(),
-            reader,
-            is_thin,
-        });
+        source.adopt_successor(peer, progress)?;
+        members.push(Member::open(source, progress)?);
     }
 
     let mut sender = Sender {
@@ -100,12 +100,89 @@ pub fn send_cut(
         group[extent.volume_index].changes.mark(extent.range);
     }
 
+    if let Some(refusal) = sent.as_ref().err().and_then(Refusal::of) {
+        for member in &mut sender.members {
+            member.record_refusal(refusal);
+        }
+    }
+
     let began = sent?;
     for member in sender.members {
-        member.progress.acknowledged = Some((peer.to_owned(), member.size));
-        member.source.full_copy_log.lock().finish();
+        member.finish(peer)?;
     }
     Ok(began)
+}
+
+impl<'a> Member<'a> {
+    fn open(source: &'a Source, progress: &'a mut Progress) -> io::Result<Self> {
+        source.changes.track()?;
+        let reader = Reader::open(&source.files.volume.path)?;
+        let metadata = reader.file.metadata()?;
+        let inode = metadata.ino();
+        let is_restored = source.copied_inode()?.is_some_and(|copied| copied != inode);
+        if is_restored {
+            progress.has_errors = false;
+            if !source.is_for_successor {
+                source.forget_inherited()?;
+            }
+        }
+
+        source.require_whole_file()?;
+        source.require_no_errors(progress)?;
+        Ok(Self {
+            source,
+            progress,
+            reader,
+            size: metadata.len(),
+            is_thin: source.is_thin()?,
+            inode,
+            is_accepted: source.guard.is_cut_accepted.load(Ordering::Relaxed),
+            is_restored,
+            replica_cut: None,
+            max_error_count: None,
+            undo: Undo::No,
+        })
+    }
+
+    /// Decides from the state of the replica whether and how the cut goes on.
+    fn authorize(&mut self, replica: &protocol::ReplicaState) -> io::Result<()> {
+        let is_trusted = self.is_accepted || self.is_restored;
+        self.replica_cut = replica.cut;
+        if !is_trusted && !self.source.is_for_successor {
+            self.max_error_count = replica.error_count;
+        }
+        self.undo = self
+            .source
+            .authorize_cut(self.progress, replica, is_trusted)?;
+        Ok(())
+    }
+
+    fn record_refusal(&mut self, refusal: &Refusal) {
+        if *refusal == Refusal::TooManyDifferences && self.undo == Undo::Required {
+            self.progress.refused_at = self.replica_cut;
+        }
+        if !self.source.is_for_successor {
+            *self.source.guard.refusal.lock() = Some(refusal.clone());
+        }
+    }
+
+    /// Records that `peer` acknowledged the cut.
+    fn finish(self, peer: &str) -> io::Result<()> {
+        self.progress.acknowledged = Some((peer.to_owned(), self.size));
+        self.source.full_copy_log.lock().finish();
+        if self.source.is_for_successor {
+            return Ok(());
+        }
+
+        *self.source.guard.refusal.lock() = None;
+        if self.is_accepted {
+            self.source
+                .guard
+                .is_cut_accepted
+                .store(false, Ordering::Relaxed);
+        }
+        self.source.set_copied_inode(self.inode)
+    }
 }
 
 impl Sender<'_> {
@@ -133,26 +210,13 @@ impl Sender<'_> {
         for index in 0..self.members.len() {
             if self.members[index].progress.base.is_none() {
                 self.compare_all(index, options.is_cancelled)?;
-            } else {
-                // Compare one random chunk, to find differences that no write explains.
-                let random_byte = random()? % self.members[index].size.max(1);
-                let offset = random_byte / CHUNK * CHUNK;
-                self.members[index].progress.difference = None;
-                self.compare(index, offset, 1)?;
-                if self.members[index].is_thin {
-                    self.send_holes(index)?;
-                }
+            } else if self.members[index].is_thin {
+                self.send_holes(index)?;
             }
         }
 
         let mut sink = |index: usize, offset: u64, data: &[u8]| {
-            // A write to the sampled chunk explains why the chunk differed.
-            let end = offset + data.len() as u64;
-            self.members[index]
-                .progress
-                .difference
-                .take_if(|chunk| chunk.start < end && offset < chunk.end);
-            self.queue_blocks(index, offset..end, data)
+            self.queue_blocks(index, offset..offset + data.len() as u64, data)
         };
         let began = changes::copy(&volumes, &mut sink, options)?;
         self.flush()?;
@@ -200,6 +264,9 @@ impl Sender<'_> {
                         .source
                         .handle_replica_state(member.progress, replica_state);
                 }
+                for (member, replica_state) in self.members.iter_mut().zip(&replica_states) {
+                    member.authorize(replica_state)?;
+                }
                 Ok(false)
             }
             _ => Err(invalid()),
@@ -229,17 +296,16 @@ impl Sender<'_> {
             }
 
             source.drain()?;
-            self.members[index].progress.compared =
-                self.compare(index, progress.compared, MAX_HASHES)?;
+            self.members[index].progress.compared = self.compare(index, progress.compared)?;
         }
     }
 
-    /// Compares up to `chunks` chunks with data from `offset` on, and repairs the chunks that
+    /// Compares up to [`MAX_HASHES`] chunks with data from `offset` on, and marks the chunks that
     /// differ. Holes are sent without a comparison. Returns the offset at which to continue.
-    fn compare(&mut self, index: usize, mut offset: u64, chunks: usize) -> io::Result<u64> {
+    fn compare(&mut self, index: usize, mut offset: u64) -> io::Result<u64> {
         let end = self.members[index].size.next_multiple_of(BLOCK);
         let mut hashes = Vec::new();
-        while offset < end && hashes.len() < chunks {
+        while offset < end && hashes.len() < MAX_HASHES {
             let start = match extents::next_data(&self.members[index].reader.file, offset)? {
                 Some(data_offset) => (data_offset / CHUNK * CHUNK).clamp(offset, end),
                 None => end,
@@ -263,42 +329,20 @@ impl Sender<'_> {
 
         for (start, _) in hashes {
             if differing.contains(&start) {
-                self.repair(index, start..end.min(start + CHUNK))?;
+                let chunk = start..end.min(start + CHUNK);
+                self.members[index].source.changes.mark(chunk);
             }
         }
         Ok(offset)
     }
 
-    /// Repairs a chunk that differs from the replica. Outside a full comparison, it also records
-    /// the difference.
-    fn repair(&mut self, index: usize, chunk: Range<u64>) -> io::Result<()> {
-        let Member {
-            source,
-            progress,
-            reader,
-            is_thin,
-            ..
-        } = &mut self.members[index];
-        if progress.base.is_none() {
-            source.changes.mark(chunk);
-            return Ok(());
-        }
-
-        // The balloon punches holes without a write, so holes in a thin volume explain a
-        // difference.
-        let has_holes = extents::total(&extents::data_within(&reader.file, chunk.clone())?) < CHUNK;
-        progress.difference = if *is_thin && has_holes {
-            None
-        } else {
-            Some(chunk.clone())
-        };
-
-        let data = reader.read(chunk.clone())?.to_vec();
-        self.queue_blocks(index, chunk, &data)
-    }
-
-    /// Sends the next holes, in rotation. The balloon punches them without a write to the device.
+    /// Sends the next holes of the balloon, in rotation. The balloon punches them without a write
+    /// to the device. Any other hole may be damage, and is left to the full check.
     fn send_holes(&mut self, index: usize) -> io::Result<()> {
+        let Member { source, size, .. } = self.members[index];
+        let outside_balloon =
+            extents::subtract(slice::from_ref(&(0..size)), &source.balloon_ranges()?);
+
         for _ in 0..HOLES_PER_CUT {
             let Member {
                 progress,
@@ -316,7 +360,9 @@ impl Sender<'_> {
             progress.next_hole = end;
 
             let whole_blocks = start.next_multiple_of(BLOCK)..end / BLOCK * BLOCK;
-            self.queue_hole(index, whole_blocks)?;
+            for hole in extents::subtract(slice::from_ref(&whole_blocks), &outside_balloon) {
+                self.queue_hole(index, hole)?;
+            }
             if is_last {
                 break;
             }
@@ -371,6 +417,7 @@ impl Sender<'_> {
             progress,
             reader,
             size,
+            max_error_count,
             ..
         } in &mut self.members
         {
@@ -378,6 +425,7 @@ impl Sender<'_> {
                 return Err(expanded_error());
             }
             source.require_no_errors(progress)?;
+            source.require_error_count(*max_error_count)?;
             let cut = Cut {
                 number: source.next_number()?,
                 id: random()?,
@@ -389,12 +437,22 @@ impl Sender<'_> {
         let request = Request::Commit {
             cuts,
             age: began.elapsed(),
+            undo: self.members.iter().map(|member| member.undo).collect(),
         };
         let Response::Acknowledged = self.call(&request, &[])? else {
             return Err(invalid());
         };
 
-        for Member { progress, .. } in &mut self.members {
+        for Member {
+            source,
+            progress,
+            undo,
+            ..
+        } in &mut self.members
+        {
+            if *undo == Undo::Required && progress.sent.bytes() > 0 {
+                *source.guard.resynchronized_bytes.lock() = Some(progress.sent.bytes());
+            }
             progress.base = progress.pending.take();
             progress.sent = changes::BlockSet::default();
         }
@@ -402,27 +460,8 @@ impl Sender<'_> {
     }
 
     fn call(&mut self, request: &Request, data: &[u8]) -> io::Result<Response> {
-        protocol::send(self.stream, request, data)?;
-        let (response, _) = protocol::receive(self.stream)?;
-        match response {
-            Response::Failed { is_full, message } => {
-                let kind = if is_full {
-                    ErrorKind::StorageFull
-                } else {
-                    ErrorKind::Other
-                };
-                let message: String = message
-                    .chars()
-                    .filter(|character| !character.is_control())
-                    .take(MAX_MESSAGE_CHARS)
-                    .collect();
-                Err(io::Error::new(
-                    kind,
-                    format!("the node of the replica has failed: {message}"),
-                ))
-            }
-            response => Ok(response),
-        }
+        let (response, _) = protocol::call(self.stream, request, data)?;
+        Ok(response)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -12,15 +12,18 @@ use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 use super::full_copy::{Cause, FullCopyLog};
+use super::guard::{Guard, Refusal};
+use super::inherited::Inherited;
 use super::protocol::{Cut, ReplicaState};
 use super::successor::Successor;
 use super::{Files, VolumeId, acquire};
+use crate::ext4;
 use crate::loop_device::LoopDevice;
-use crate::loop_volume::changes::{BlockSet, Changes, Gap, Suspended};
+use crate::loop_volume::changes::{BLOCK, BlockSet, Changes, Gap, Reader, Suspended};
 use crate::loop_volume::{Content, lock};
 
 /// Extension of the file with the highest number of a cut.
-const NUMBER: &str = "number";
+pub(super) const NUMBER: &str = "number";
 /// Extension of the file that [`Source::save`] writes.
 const SAVED: &str = "source";
 /// Offset of `s_mtime`, the time of the last mount, in an ext4 file system.
@@ -35,6 +38,8 @@ pub struct Source {
     /// Estimate of the data that remains to be compared.
     pub(super) uncompared_bytes: AtomicU64,
     pub(super) full_copy_log: Mutex<FullCopyLog>,
+    pub(super) guard: Arc<Guard>,
+    pub(super) inherited: Inherited,
     pub(super) successor: Mutex<Option<Successor>>,
     /// Whether this source belongs to a [`Successor`]. It then writes no state files.
     pub(super) is_for_successor: bool,
@@ -61,8 +66,11 @@ pub(super) struct Progress {
     pub next_hole: u64,
     /// Whether the file system has recorded an error during its last mount.
     pub has_errors: bool,
-    /// Chunk that differs from the replica, although this cut has found no write to it.
-    pub difference: Option<Range<u64>>,
+    /// Whether the comparison is only needed because the replica missed cuts.
+    pub is_replica_outdated: bool,
+    /// Cut of the replica from which the volume has too many differences. Remembering the cut
+    /// avoids a comparison with each attempt.
+    pub refused_at: Option<Cut>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,17 +78,56 @@ struct Saved {
     boot_id: String,
     changes: Suspended,
     progress: Progress,
+    /// Result of [`unmount_checksum`].
+    #[serde(default)]
+    unmount_checksum: Option<u32>,
 }
 
 fn boot_id() -> io::Result<String> {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")
 }
 
+/// Returns a value that identifies the last clean unmount. `None` if the volume was mounted since.
+fn unmount_checksum(files: &Files) -> Option<u32> {
+    if files.id.content != Content::Ext4 {
+        return None;
+    }
+    let checksum = Reader::open(&files.volume.path)
+        .and_then(|mut reader| Ok(ext4::unmount_checksum(reader.read(0..BLOCK)?)));
+    match checksum {
+        Ok(checksum) => checksum,
+        Err(error) => {
+            debug!(%error, "cannot read the superblock; treating the volume as mounted");
+            None
+        }
+    }
+}
+
+// === impl Saved ===
+
+impl Saved {
+    /// Adapts the state to the time since it was saved. Returns whether it is still usable.
+    fn revalidate(&mut self, files: &Files, guard: &Guard) -> io::Result<bool> {
+        // A file system that nobody mounted has no writes, so any change of its file is damage.
+        let stayed_unmounted =
+            self.unmount_checksum.is_some() && self.unmount_checksum == unmount_checksum(files);
+        if stayed_unmounted && self.changes.assume_unwritten(&files.volume.path)? {
+            guard.wants_check.store(true, Ordering::Relaxed);
+        }
+        if self.boot_id == boot_id()? {
+            return Ok(true);
+        }
+
+        let was_attached = self.changes.forget_tracker();
+        Ok(stayed_unmounted || (files.id.content == Content::Block && !was_attached))
+    }
+}
+
 // === impl Source ===
 
 impl Source {
     /// Opens the source of a volume on the node whose directory is `node_dir`. It continues from
-    /// the state that [`Source::save`] wrote during the same boot, if any.
+    /// the state that [`Source::save`] wrote, unless the node rebooted while the volume was in use.
     ///
     /// # Errors
     /// If the name of the volume is invalid, the saved state cannot be deleted, or the boot ID
@@ -88,14 +135,19 @@ impl Source {
     pub fn open(node_dir: &Path, volume: VolumeId) -> io::Result<Self> {
         let files = Files::new(node_dir, volume)?;
         let changes = Changes::new(files.volume.clone());
-        let saved = files.read::<Saved>(SAVED);
+        let mut saved = files.read::<Saved>(SAVED);
         files.remove(SAVED)?;
+        let guard = Arc::new(Guard::default());
+        let is_usable = match &mut saved {
+            Ok(Some(saved)) => saved.revalidate(&files, &guard)?,
+            _ => false,
+        };
 
         // Without a usable file, hashes are compared.
         let mut progress = Progress::default();
         let mut log = FullCopyLog::new(&files.id.name);
         match saved {
-            Ok(Some(saved)) if saved.boot_id == boot_id()? => {
+            Ok(Some(saved)) if is_usable => {
                 changes.resume(saved.changes);
                 progress = saved.progress;
                 if progress.base.is_none() {
@@ -114,7 +166,7 @@ impl Source {
             }
         }
 
-        Ok(Self::new(files, changes, progress, log))
+        Ok(Self::new(files, changes, progress, log, guard))
     }
 
     pub(super) fn new(
@@ -122,8 +174,11 @@ impl Source {
         changes: Changes,
         progress: Progress,
         log: FullCopyLog,
+        guard: Arc<Guard>,
     ) -> Self {
         Self {
+            inherited: Inherited::load(&files),
+            guard,
             files,
             changes,
             progress: Mutex::new(progress),
@@ -143,7 +198,14 @@ impl Source {
         *self.successor.lock() = None;
         let mut progress = acquire(&self.progress)?;
         let boot_id = boot_id()?;
+
+        // In this order, the changes have all writes up to the unmount.
+        let unmount_checksum = unmount_checksum(&self.files);
+        if let Err(error) = self.changes.drain() {
+            debug!(%error, "cannot read the last writes; the next agent compares the volume");
+        }
         let saved = Saved {
+            unmount_checksum,
             boot_id,
             changes: self.changes.suspend(),
             progress: std::mem::take(&mut progress),
@@ -166,7 +228,10 @@ impl Source {
     /// If the volume cannot be attached, or `mount` fails. A failure to record writes is not an
     /// error.
     pub fn around_mount(&self, mount: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
-        self.while_attached(Some(self.files.volume.attach()?), mount)
+        let _mounting = self.guard.mounting.lock();
+        let mounted = self.while_attached(Some(self.files.volume.attach()?), mount);
+        self.guard.record_mount(mounted.is_err());
+        mounted
     }
 
     /// Runs `release`, which calls `LoopVolume::release`, and records its writes.
@@ -199,16 +264,6 @@ impl Source {
             debug!(%error, volume, "cannot read the writes of a mount or unmount; continuing");
         }
         result
-    }
-
-    /// Takes the offset at which the last cut found a difference from the replica that no write
-    /// explains. The result is only meaningful after a successful cut.
-    pub fn take_difference(&self) -> Option<u64> {
-        self.progress
-            .try_lock()?
-            .difference
-            .take()
-            .map(|chunk| chunk.start)
     }
 
     /// Estimates the data that remains to be compared or sent.
@@ -265,6 +320,9 @@ impl Source {
         *progress = Progress::default();
         self.changes.reset();
         self.uncompared_bytes.store(0, Ordering::Relaxed);
+        self.guard.is_cut_accepted.store(false, Ordering::Relaxed);
+        self.guard.is_check_accepted.store(false, Ordering::Relaxed);
+        self.forget_inherited()?;
         self.files.remove(SAVED)?;
         self.files.remove(NUMBER)
     }
@@ -289,12 +347,7 @@ impl Source {
         }
 
         if progress.has_errors {
-            return Err(io::Error::other(format!(
-                "the file system of {} has errors (see `dmesg`), so nothing is copied to its \
-                 replica until it is mounted again; use the replica with \
-                 `orlop volume move CLAIM --to-node NODE --adopt`, or restore a backup",
-                self.files.id.name
-            )));
+            return Err(Refusal::FileSystemErrors.into());
         }
         Ok(())
     }
@@ -316,8 +369,15 @@ impl Source {
     /// Begins to compare hashes from the start.
     pub(super) fn start_comparison(&self, progress: &mut Progress, cause: Cause) {
         self.full_copy_log.lock().record(cause);
+        let is_replica_outdated = match cause {
+            Cause::CutMismatch => true,
+            Cause::ReplicaInterrupted => progress.is_replica_outdated,
+            _ => false,
+        };
         *progress = Progress {
             staging: progress.staging,
+            refused_at: progress.refused_at,
+            is_replica_outdated,
             ..Progress::default()
         };
         self.changes.clear();
@@ -367,6 +427,7 @@ impl Source {
             return Err(ErrorKind::AlreadyExists.into());
         }
         self.set_number(cut.number)?;
+        self.set_copied_inode(locked.metadata()?.ino())?;
         fs::rename(&replica.path, &volume.path)?;
 
         let mut log = FullCopyLog::new(&self.files.id.name);
@@ -375,6 +436,7 @@ impl Source {
 
         self.changes.reset();
         self.changes.drain()?;
+        self.inherit_checksums();
         // No peer has acknowledged this cut to this node, so the name is empty and matches none.
         let acknowledged = Some((String::new(), locked.metadata()?.len()));
         *progress = Progress {

@@ -37,7 +37,8 @@ impl Source {
             let mut log = FullCopyLog::new(&files.id.name);
             log.record(Cause::NewReplica);
 
-            let mut source = Self::new(files, changes, Progress::default(), log);
+            let mut source =
+                Self::new(files, changes, Progress::default(), log, self.guard.clone());
             source.is_for_successor = true;
             *current = Some(Successor {
                 node: node.to_owned(),

@@ -1,5 +1,7 @@
 //! Tests with real loop devices. They need root.
 
+mod damage;
+
 use std::cell::Cell;
 use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -39,6 +41,7 @@ struct Node {
     sources: Vec<Source>,
     replicas: Vec<Arc<Replica>>,
     space: AtomicU64,
+    undo_limit: u64,
     steps: u32,
     /// Number of bytes after which a connection to this node breaks.
     limit: u64,
@@ -81,6 +84,10 @@ impl Receiver for Node {
         }
     }
 
+    fn undo_limit(&self, _: u64) -> u64 {
+        self.undo_limit
+    }
+
     fn acknowledge(&self, _: &[VolumeId]) -> bool {
         true
     }
@@ -104,6 +111,7 @@ impl Node {
             sources: vec![],
             replicas: vec![],
             space,
+            undo_limit: u64::MAX,
             steps: u32::MAX,
             limit: u64::MAX,
         };
@@ -623,27 +631,6 @@ fn file_system_with_errors_is_not_copied() {
 
 #[test]
 #[ignore = "needs root, loop devices, tracefs"]
-fn difference_that_no_write_explains_is_repaired_and_reported() {
-    let [a, b] = [(); 2].map(|()| Node::new(Content::Block, 1));
-    a.volume(0).create(2 * protocol::CHUNK, &IDENTITY).unwrap();
-    a.write(0, 2 * protocol::CHUNK);
-    a.cut(&b).unwrap();
-    File::options()
-        .write(true)
-        .open(b.image(0))
-        .unwrap()
-        .write_all_at(b"damage", protocol::CHUNK)
-        .unwrap();
-    let found = (0..64).find_map(|_| {
-        a.write(0, BLOCK);
-        assert!(a.has_base() && a.cut(&b).is_ok());
-        a.sources[0].take_difference()
-    });
-    assert!(found == Some(protocol::CHUNK) && a.is_equal(&b));
-}
-
-#[test]
-#[ignore = "needs root, loop devices, tracefs"]
 fn invalid_requests_leave_the_replica_unchanged() {
     use protocol::{Extent, Offer, Request, Response};
 
@@ -667,6 +654,12 @@ fn invalid_requests_leave_the_replica_unchanged() {
         Request::Commit {
             cuts: Vec::new(),
             age: Duration::ZERO,
+            undo: Vec::new(),
+        },
+        Request::Read(vec![MIB]),
+        Request::Check {
+            offset: u64::MAX,
+            checksums: vec![None],
         },
         Request::Begin {
             volumes: Vec::new(),

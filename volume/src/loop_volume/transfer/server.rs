@@ -107,6 +107,15 @@ impl Session<'_> {
                 self.volume(&volume)?.recover(number)?;
                 (self.node.on_new_volume)();
             }
+            Request::ExportState { volume, number } => {
+                let node = self.node;
+                loop_volume::replication::export_state(
+                    node.dir,
+                    &volume,
+                    number,
+                    node.require_space,
+                )?;
+            }
             Request::Rename { volume, name } => {
                 self.reader = None;
                 self.volume(&volume)?
