@@ -10,8 +10,6 @@ import re
 import time
 from pathlib import Path
 
-import pytest
-
 from lab.cluster import Cluster, Namespace
 from lab.hosts import Host, Lab
 from lab.installation import install
@@ -80,10 +78,6 @@ def power_cycle(host: Host) -> None:
 
 
 @needs_e2fsprogs
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="The comparison after a reboot copies each difference, also from an unmountable file.",
-)
 def test_primary_unmountable(lab: Lab) -> None:
     """A primary that cannot be mounted after a reboot leaves its replica usable."""
     primary, primary_file, replica = start_on_hosts(lab)
@@ -97,10 +91,6 @@ def test_primary_unmountable(lab: Lab) -> None:
 
 
 @needs_e2fsprogs
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="No checksums are stored, so the comparison after a reboot takes damage for a write.",
-)
 def test_primary_data(lab: Lab) -> None:
     """The comparison after a reboot keeps or reports old data that differs."""
     primary, primary_file, replica = start_on_hosts(lab)
@@ -141,10 +131,6 @@ def test_replica_data(cluster: LocalCluster, namespace: Namespace) -> None:
     assert workload.shell("cat /data/row") == ROW, result
 
 
-@pytest.mark.xfail(
-    raises=AssertionError,
-    reason="A node confirms an idle replica from memory, without looking at its file.",
-)
 def test_replica_deleted(cluster: LocalCluster, namespace: Namespace) -> None:
     """A replica whose file is gone is copied again, or is not shown as current."""
     workload, replica_file = start_idle(cluster, namespace)
