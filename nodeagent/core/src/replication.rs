@@ -15,6 +15,9 @@
 //! [`ReplicatedVolume::access`]. Only then does it report, or take a step.
 
 pub mod assignments;
+pub mod check_rate;
+pub mod copy_failure;
+pub mod integrity;
 mod successor;
 pub mod usability;
 
