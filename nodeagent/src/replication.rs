@@ -4,7 +4,12 @@
 //! applies them, and does the work that takes time on other threads: copies, and changes of the
 //! files.
 
+mod checker;
+mod events;
+mod histories;
 mod images;
+mod integrity;
+mod integrity_metrics;
 mod probes;
 mod receiver;
 mod reconciler;
@@ -27,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use volume_store::loop_volume::replication::VolumeId;
 use volume_store::loop_volume::{self, LoopVolume};
 
+use self::histories::Histories;
 use self::reconciler::Reconciler;
 use self::volume::Volume;
 use crate::context::KubeletContext;
@@ -38,6 +44,7 @@ pub(crate) struct Replication {
     volumes: Mutex<BTreeMap<String, Arc<Volume>>>,
     /// Assignments on the disk. `None` if they are damaged.
     on_disk: Mutex<Option<BTreeMap<String, Saved>>>,
+    histories: Arc<Histories>,
 }
 
 /// Classifies an error for the report to the controller.
@@ -64,11 +71,33 @@ impl Replication {
         let on_disk = node
             .volumes
             .with_assignments(|assignments, _, _| assignments.saved());
-        Arc::new(Self {
+        let replication = Arc::new(Self {
+            histories: Arc::new(Histories::load(&node.config.data_dir)),
             node,
             volumes: Mutex::default(),
             on_disk: Mutex::new(on_disk),
-        })
+        });
+        replication.open_sources();
+        replication
+    }
+
+    /// Opens the volumes that this node sends, before any pod can mount them. If the writes of a
+    /// mount were not recorded, damage from before it could not be told from those writes.
+    fn open_sources(&self) {
+        let manager = &self.node.volumes;
+        let states = manager.with_assignments(|assignments, _, _| assignments.volumes.clone());
+        for (name, state) in states {
+            if state.sends_to().is_none() {
+                continue;
+            }
+            match self.volume(&name, None) {
+                Ok(Some(volume)) => {
+                    manager.sources.lock().insert(name, volume.source.clone());
+                }
+                Ok(None) => {}
+                Err(error) => tracing::debug!(%error, name, "cannot open a volume, will retry"),
+            }
+        }
     }
 
     /// Runs until `stop` is cancelled, and then sends a last cut of each volume.
@@ -101,7 +130,7 @@ impl Replication {
         progress
     }
 
-    /// Returns the lag of the volumes that the node sends, in the Prometheus text format.
+    /// Returns the lag and the integrity of the node's volumes, in the Prometheus text format.
     pub(crate) fn metrics(&self) -> String {
         let (states, now) = self
             .node
@@ -123,6 +152,15 @@ impl Replication {
             "Age of the data in the replica of a volume",
             lags,
         );
+
+        let mut primaries = Vec::new();
+        for (name, state) in &states {
+            if state.record().source() == self.node.config.node_name {
+                let integrity = self.histories.with(name, |history| history.report());
+                primaries.push((name.as_str(), integrity));
+            }
+        }
+        integrity_metrics::add(&mut snapshot, &primaries);
         snapshot.text()
     }
 
@@ -138,7 +176,8 @@ impl Replication {
             let Some(id) = existing_id.or_else(|| offered.cloned()) else {
                 return Ok(None);
             };
-            volumes.insert(name.to_owned(), Arc::new(Volume::open(dir, id)?));
+            let volume = Volume::open(dir, id, self.histories.clone())?;
+            volumes.insert(name.to_owned(), Arc::new(volume));
         }
         Ok(volumes.get(name).cloned())
     }

@@ -92,6 +92,7 @@ impl Receiver for Peer<'_> {
     fn acknowledge(&self, volumes: &[VolumeId]) -> bool {
         for volume in self.written.lock().drain(..) {
             volume.record_copy(None);
+            volume.record_received_cut(&self.replication.node);
         }
 
         let manager = &self.replication.node.volumes;

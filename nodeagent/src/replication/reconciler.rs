@@ -125,6 +125,8 @@ impl Reconciler {
             }
         }
 
+        self.replication.histories.save();
+
         // A volume whose replica has ended may still have a trace instance, which would outlive the
         // process.
         self.replication.volumes.lock().clear();
@@ -171,6 +173,7 @@ impl Reconciler {
             .volumes
             .lock()
             .retain(|name, _| assignments.volumes.contains_key(name));
+        self.replication.histories.follow(&assignments);
         self.memory.probes.poll(&node, &assignments);
         let listening = self.update_listener(&assignments);
 
@@ -181,6 +184,7 @@ impl Reconciler {
             };
             let forgotten = self.forget_if_lost(name, report.file);
             report.has_returned_lease &= enforced.is_ok() && node.volumes.can_isolate_pods(name);
+            self.replication.update_integrity(name, state, &mut report);
             probes::add_problem(&mut report);
 
             // A report has room for one problem, and a problem of the volume itself comes first.
@@ -201,6 +205,7 @@ impl Reconciler {
         self.update_senders(&assignments, &reports);
 
         self.wake_waiting_pods(&assignments, &reports);
+        self.replication.histories.save();
         self.reports.send_replace(reports);
         self.images.send_if_modified(|images| {
             let previous_images = std::mem::replace(images, assignments.images());
@@ -210,7 +215,8 @@ impl Reconciler {
         self.memory.is_idle = has_no_volumes && saved.is_ok() && !assignments.is_unknown;
         let mut records = assignments.volumes.values().map(ReplicatedVolume::record);
         let is_busy = records.any(|record| record.replica.is_some() || record.takeover.is_some());
-        if is_busy {
+        let is_traced = !node.volumes.sources.lock().is_empty();
+        if is_busy || is_traced {
             BUSY_INTERVAL
         } else {
             QUIET_INTERVAL
@@ -359,12 +365,15 @@ impl Reconciler {
         let node = &self.replication.node;
 
         // Mounts are traced for every volume that this node should send, even before it has a file.
+        // The verification of a promoted replica needs the trace too.
         let mut outgoing_volumes = self.replication.volumes.lock().clone();
-        outgoing_volumes.retain(|name, _| {
-            assignments
-                .volumes
-                .get(name)
-                .is_some_and(|state| state.sends_to().is_some())
+        outgoing_volumes.retain(|name, volume| {
+            let Some(state) = assignments.volumes.get(name) else {
+                return false;
+            };
+            let is_promoted = state.record().source() == node.config.node_name
+                && (state.record().takeover.is_some() || volume.source.needs_promoted_check());
+            state.sends_to().is_some() || is_promoted
         });
         *node.volumes.sources.lock() = outgoing_volumes
             .iter()
@@ -397,6 +406,7 @@ impl Reconciler {
             };
             match sender {
                 Ok(sender) => {
+                    sender.wake_for_check();
                     self.memory.senders.insert(group, sender);
                 }
                 Err(error) => {

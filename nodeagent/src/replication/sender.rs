@@ -1,5 +1,6 @@
 //! Sends the cuts of one group of volumes, on a thread of its own.
 
+mod checks;
 mod successor;
 
 use std::io::{self, ErrorKind};
@@ -10,7 +11,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use api_typed::replication::CUT_INTERVAL;
-use client::core::event_correlator::EventType;
 use nodeagent_core::replication::assignments::Group;
 use parking_lot::Mutex;
 use tracing::Span;
@@ -72,6 +72,15 @@ impl Sender {
         Ok(Self { task, thread })
     }
 
+    /// Wakes the thread if a user waits for a check, which then begins before the next cut.
+    pub(super) fn wake_for_check(&self) {
+        let Task { group, volumes, .. } = self.task.as_ref();
+        let mut checks = volumes.iter().filter_map(|volume| volume.checker.due());
+        if !group.is_successor && !group.is_switchover && checks.any(|check| check.is_requested) {
+            self.thread.thread().unpark();
+        }
+    }
+
     /// Asks for a last cut. Returns whether the thread has ended.
     pub(super) fn finish(&self) -> bool {
         self.task.is_finishing.store(true, Ordering::Relaxed);
@@ -113,16 +122,25 @@ impl Task {
             }
             for volume in &self.volumes {
                 volume.record_copy(sent.as_ref().err());
+                volume.record_sent_cut(&self.node, sent.as_ref().err());
             }
             drop(round);
 
-            if sent.is_ok() {
+            let next_cut_at = if sent.is_ok() {
                 backoff = MIN_BACKOFF;
-                self.wait_for_next_cut(started + CUT_INTERVAL);
+                started + CUT_INTERVAL
             } else {
                 self.socket.lock().take();
-                thread::park_timeout(backoff);
+                let retry_at = Instant::now() + backoff;
                 backoff = CUT_INTERVAL.min(backoff * 2);
+                retry_at
+            };
+            if !self.group.is_switchover {
+                self.check_until(next_cut_at, &mut connection, sent.as_ref().err());
+            } else if sent.is_ok() {
+                self.wait_for_last_cut(next_cut_at);
+            } else {
+                thread::park_timeout(next_cut_at.saturating_duration_since(Instant::now()));
             }
         }
     }
@@ -145,21 +163,14 @@ impl Task {
         )
     }
 
-    /// Waits until the next cut is due. In a switchover, that is as soon as the last pod has
-    /// released a volume.
-    fn wait_for_next_cut(&self, until: Instant) {
-        let interval = if self.group.is_switchover {
-            DETACH_INTERVAL
-        } else {
-            CUT_INTERVAL
-        };
+    /// Waits until the next cut of a switchover is due, or the last pod has released a volume.
+    fn wait_for_last_cut(&self, until: Instant) {
         while !self.is_finishing.load(Ordering::Relaxed) && Instant::now() < until {
-            thread::park_timeout(interval.min(until.saturating_duration_since(Instant::now())));
-            if self.group.is_switchover
-                && self
-                    .volumes
-                    .iter()
-                    .any(|volume| self.needs_last_cut(volume))
+            thread::park_timeout(DETACH_INTERVAL);
+            if self
+                .volumes
+                .iter()
+                .any(|volume| self.needs_last_cut(volume))
             {
                 return;
             }
@@ -217,23 +228,6 @@ impl Task {
         }
         let cut_at = sent?;
         *connection = Some(stream);
-
-        for volume in &self.volumes {
-            let Some(offset) = volume.source.take_difference() else {
-                continue;
-            };
-            let name = volume.file.id().name;
-            let message = format!(
-                "Volume {name} differed from its replica near byte {offset}, where nothing was \
-                 written. The replica now has the data of this node; check the disks of both \
-                 nodes, and the data of the application"
-            );
-            tracing::warn!("{message}");
-            if let Some(own_node) = node.own_node() {
-                node.recorder
-                    .event(&*own_node, EventType::Warning, "ReplicaMismatch", message);
-            }
-        }
 
         let cut_at = cut_at.saturating_duration_since(node.volumes.started);
         node.volumes.with_assignments(|assignments, _, now| {

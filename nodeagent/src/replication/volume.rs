@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_typed::observation::ReplicaProgress;
-use api_typed::replication::{File, MAX_LAG, Problem, Reason, Report, Takeover};
+use api_typed::replication::{File, Problem, Reason, Report, Takeover};
 use jiff::Timestamp;
+use nodeagent_core::replication::copy_failure::CopyFailure;
 use nodeagent_core::replication::{Files, ReplicatedVolume, Step};
 use parking_lot::Mutex;
 use tracing::{debug, info, warn};
@@ -16,13 +17,16 @@ use volume_store::loop_volume::LoopVolume;
 use volume_store::loop_volume::balloon::MIN_FREE_BYTES;
 use volume_store::loop_volume::replication::{Replica, Source, State, VolumeId};
 
+use super::checker::Checker;
+use super::histories::Histories;
 use super::problem;
 use crate::context::KubeletContext;
 
 const STEP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without a further failure after which a copy counts as working again. Waiting for a success
-/// instead would take too long during a first copy.
-const FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a promotion may be delayed by copies of the replica's earlier states.
+const MAX_PROMOTION_DELAY: Duration = Duration::from_secs(3);
+/// Time for which the deletion of a replica may be delayed by such copies.
+const MAX_DELETION_DELAY: Duration = Duration::from_secs(600);
 
 /// Replicated volume of which the node has, or gets, a file.
 pub(super) struct Volume {
@@ -30,6 +34,9 @@ pub(super) struct Volume {
     pub(super) file: LoopVolume,
     pub(super) source: Arc<Source>,
     pub(super) replica: Arc<Replica>,
+    pub(super) checker: Arc<Checker>,
+    /// Origin of the times in a [`CopyFailure`].
+    opened: Instant,
     activity: Mutex<Activity>,
 }
 
@@ -40,34 +47,27 @@ struct Activity {
     /// When and why the last step has failed. `None` if it has succeeded, or no step is needed.
     step_failure: Option<(Instant, Problem)>,
     copy_failure: Option<CopyFailure>,
+    /// Node that received the cuts at the last reconcile.
+    target: Option<String>,
     /// Reason of the last warning about the copy. `None` if a copy has succeeded since.
     logged_reason: Option<Reason>,
     /// Epoch of the last promotion, and the time of its cut.
     promoted: Option<(u64, Timestamp)>,
 }
 
-/// Series of consecutive failures to copy a volume.
-struct CopyFailure {
-    first_at: Instant,
-    last_at: Instant,
-    /// Cause of the last failure.
-    problem: Problem,
-}
-
-impl CopyFailure {
-    /// Returns whether users should know about the failure. A short failure, such as a restart of
-    /// the other agent, is routine.
-    fn is_lasting(&self) -> bool {
-        self.first_at.elapsed() >= MAX_LAG || self.problem.reason == Reason::Unsupported
-    }
-}
-
 impl Volume {
-    pub(super) fn open(node_dir: &Path, id: VolumeId) -> io::Result<Self> {
+    pub(super) fn open(
+        node_dir: &Path,
+        id: VolumeId,
+        histories: Arc<Histories>,
+    ) -> io::Result<Self> {
+        let source = Arc::new(Source::open(node_dir, id.clone())?);
         Ok(Self {
             file: LoopVolume::new(node_dir, &id.name, id.content)?,
-            source: Arc::new(Source::open(node_dir, id.clone())?),
+            checker: Arc::new(Checker::new(&id.name, source.clone(), histories)),
+            source,
             replica: Arc::new(Replica::new(node_dir, id)?),
+            opened: Instant::now(),
             activity: Mutex::default(),
         })
     }
@@ -107,13 +107,16 @@ impl Volume {
             tokio::task::spawn_blocking(move || volume.run_step(&node, step, epoch));
         }
 
-        activity
-            .copy_failure
-            .take_if(|failure| failure.last_at.elapsed() >= FAILURE_TIMEOUT);
+        // A failure says nothing about the copy to another node.
+        let target = state.record().target();
+        if activity.target.as_deref() != target {
+            activity.target = target.map(str::to_owned);
+            activity.copy_failure = None;
+        }
         let problem = match (&activity.step_failure, &activity.copy_failure) {
             (Some((_, problem)), _) => Some(problem.clone()),
-            (None, Some(failure)) if failure.is_lasting() => Some(failure.problem.clone()),
-            (None, _) => None,
+            (None, Some(failure)) => failure.lasting_problem(self.opened.elapsed()).cloned(),
+            (None, None) => None,
         };
         Ok(Some(Report {
             problem,
@@ -138,14 +141,12 @@ impl Volume {
             return;
         };
 
-        let now = Instant::now();
-        let failure = CopyFailure {
-            first_at: previous_failure.map_or(now, |failure| failure.first_at),
-            last_at: now,
-            problem: problem(error),
-        };
-        if failure.is_lasting() && activity.logged_reason != Some(failure.problem.reason) {
-            activity.logged_reason = Some(failure.problem.reason);
+        let now = self.opened.elapsed();
+        let failure = CopyFailure::after(previous_failure, problem(error), now);
+        if let Some(problem) = failure.lasting_problem(now)
+            && activity.logged_reason != Some(problem.reason)
+        {
+            activity.logged_reason = Some(problem.reason);
             warn!(%error, %volume, "cannot replicate the volume, will retry");
         } else {
             debug!(%error, %volume, "a replication round failed, will retry");
@@ -174,12 +175,12 @@ impl Volume {
             .lock()
             .copy_failure
             .as_ref()
-            .map(|failure| failure.first_at.elapsed());
+            .and_then(|failure| failure.duration(self.opened.elapsed()));
         ReplicaProgress {
             lag_seconds: state.lag(now).map(|lag| lag.as_secs()),
             remaining_bytes: self.source.remaining_bytes(),
             stalled_seconds: failing_for.map_or(0, |time| time.as_secs()),
-            check: None,
+            check: self.checker.progress(),
         }
     }
 
@@ -223,10 +224,21 @@ impl Volume {
             ?step,
             "changing the file of a replicated volume"
         );
+
+        let name = self.file.id().name;
+        let require_space = |bytes| node.volumes.local_disk.check_unused_space(bytes);
         match step {
             Step::Promote => {
                 // A failover may use a part of the disk's reserve.
                 node.volumes.local_disk.require_copy_space(MIN_FREE_BYTES)?;
+                self.replica
+                    .set_aside_states(&require_space, MAX_PROMOTION_DELAY);
+
+                // A pod can mount the file at once, and its writes must not look like damage.
+                node.volumes
+                    .sources
+                    .lock()
+                    .insert(name, self.source.clone());
                 let time = Timestamp::try_from(self.replica.promote(&self.source)?)
                     .map_err(io::Error::other)?;
                 self.activity.lock().promoted = Some((epoch, time));
@@ -235,7 +247,18 @@ impl Volume {
             Step::Demote => self.replica.demote(&self.source),
             Step::KeepVolume => self.source.keep().map(drop),
             Step::KeepReplica => self.replica.keep().map(drop),
-            Step::DeleteReplica => self.replica.delete(),
+            Step::DeleteReplica => {
+                // The next replica has no earlier states.
+                let has_next_replica = node.volumes.with_assignments(|assignments, _, _| {
+                    let state = assignments.volumes.get(&name);
+                    state.is_some_and(|state| state.record().replica.is_some())
+                });
+                if has_next_replica {
+                    self.replica
+                        .set_aside_states(&require_space, MAX_DELETION_DELAY);
+                }
+                self.replica.delete()
+            }
         }
     }
 }

@@ -41,7 +41,8 @@ pub struct History {
     checkpoint: u64,
     /// Whether there is a sign of damage that no check has followed up.
     is_suspect: bool,
-    /// End of the last check that a suspicion started.
+    /// End of the last check that a suspicion started. A suspicion after a reboot never waits.
+    #[serde(skip)]
     investigated_at: Option<Timestamp>,
     /// Request for a check that is not answered yet.
     check_request: Option<u64>,
