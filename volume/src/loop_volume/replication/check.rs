@@ -101,6 +101,13 @@ struct Step<'a> {
 // === impl Check ===
 
 impl Check {
+    /// Returns a check that continues the pass of an earlier process at `offset`.
+    pub fn starting_at(offset: u64) -> Self {
+        let mut check = Self::default();
+        check.report.checked_bytes = offset;
+        check
+    }
+
     /// Returns the progress, and the findings so far.
     pub fn report(&self) -> CheckReport {
         self.report
@@ -131,11 +138,11 @@ impl Check {
                 .guard
                 .is_check_accepted
                 .swap(false, Ordering::Relaxed);
-            *self = Self {
-                copies,
-                is_accepted,
-                ..Self::default()
-            };
+            if self.copies.is_some() {
+                *self = Self::default();
+            }
+            self.copies = copies;
+            self.is_accepted = is_accepted;
         }
         self.report.total_bytes = size;
 
