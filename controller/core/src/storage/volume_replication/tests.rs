@@ -1,6 +1,7 @@
 mod failover;
 mod placement;
 mod protection;
+mod requests;
 
 use api::component::storage::PROVISIONED_BY;
 use api_typed::heartbeat::SilenceReport;
