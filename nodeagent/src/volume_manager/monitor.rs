@@ -15,6 +15,7 @@ use nix::mount::MsFlags;
 use nodeagent_core::replication::usability::Probe;
 use parking_lot::Mutex;
 use volume_store::loop_volume::probe::{self, Failure, is_storage_failure};
+use volume_store::loop_volume::replication::Refusal;
 use volume_store::loop_volume::{self, LoopVolume, REPLICAS_DIR};
 
 use super::driver::Request;
@@ -74,6 +75,19 @@ fn describe(failure: &Failure) -> Unusable {
     }
 }
 
+/// Returns the fault that the refusal of a cut proves. Recorded errors prove none: the probe tells
+/// whether they have stopped the file system.
+fn describe_refusal(refusal: &Refusal) -> Option<Unusable> {
+    match refusal {
+        Refusal::Truncated => Some(describe(&Failure::Truncated)),
+        Refusal::Unmountable(cause) => Some(Unusable {
+            fault: Fault::FileSystem,
+            message: format!("it does not mount: {cause}"),
+        }),
+        _ => None,
+    }
+}
+
 // === impl Monitor ===
 
 impl Monitor {
@@ -124,7 +138,9 @@ impl Monitor {
                 return;
             };
 
-            if is_storage_failure(error)
+            if let Some(refusal) = Refusal::of(error) {
+                evidence.failed_cut = describe_refusal(refusal).map(|unusable| (now, unusable));
+            } else if is_storage_failure(error)
                 && let Some(previous) = evidence.cut_error_at.replace(now)
                 && now < previous + CUT_FAILURE_PERIOD
             {
