@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::size::human_size;
@@ -30,12 +30,15 @@ use crate::cluster::{Cluster, MOVING_FROM, claim_name, require_no_takeover, volu
 use crate::image_data;
 use crate::namespace_lock::locked_backups;
 use crate::registry::{ClusterRegistry, Registry};
-use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository, Verifier};
+use crate::repository::{Archived, Backup, Damaged, Files, REPAIR_ADVICE, Repository, Verifier};
 
 /// Maximum number of times that a group is listed. The first attempt succeeds if no pod writes. The
 /// second attempt succeeds unless a pod renames a directory and changes its files at the wrong
 /// moment.
 const MAX_ATTEMPTS: usize = 4;
+/// Maximum number of times that a backup starts again because it has found damage. A damaged
+/// directory hides the damage below it until it is stored again.
+const MAX_REPAIRS: usize = 3;
 
 /// Connection to a node, which the readers of all files share.
 struct Connection {
@@ -69,8 +72,9 @@ pub fn create(
     (state, images, time): (Bytes, &[Selected], Timestamp),
     options: CreateOptions,
 ) -> Result<Backup> {
-    let attempt = |repository: &mut Repository| {
+    let write = |repository: &mut Repository, has_lacked_data: bool| {
         let catalog = repository.catalog();
+        repository.avoid_damage(has_lacked_data)?;
         let earlier = catalog.manifests();
         let mut manifest = Manifest {
             cluster: identity.clone(),
@@ -94,9 +98,23 @@ pub fn create(
         require_data(repository, &manifest)?;
         repository.write_backup(state.clone(), manifest, time)
     };
+    let attempt = |repository: &mut Repository| {
+        for repairs in 0..MAX_REPAIRS {
+            match write(repository, repairs > 0) {
+                Err(error) if error.is::<Damaged>() => {
+                    (cluster.report)(&format!("{error:#}; storing the data again"));
+                }
+                result => return result,
+            }
+        }
+        write(repository, true).map_err(|error| anyhow!("{error:#}; {REPAIR_ADVICE}"))
+    };
 
     repository.needed_by_restores = locked_backups(cluster)?;
     let backup = repository.write_or_free_space(identity, options.keep, attempt)?;
+    if let Err(error) = repository.finish_repair() {
+        warn!(%error, "cannot delete the damaged packs; the next backup tries again");
+    }
 
     // A restore may have begun meanwhile. An error leaves the earlier list, because the backup is
     // complete.
@@ -179,27 +197,25 @@ fn require_data(repository: &mut Repository, manifest: &Manifest) -> Result<()> 
     repository.reload()?;
     let mut verifier = Verifier::new(repository)?;
 
+    // All parts are checked, so that the next attempt knows all damage.
+    let mut result = Ok(());
     for (name, data) in &manifest.volumes {
-        if manifest.failed.contains_key(name) {
-            continue;
+        if !manifest.failed.contains_key(name) {
+            let checked = verifier.check_volume(name, data).with_context(|| {
+                format!("cannot find all data of {} in the repository", data.claim)
+            });
+            result = result.and(checked);
         }
-        verifier.check_volume(name, data).map_err(|error| {
-            anyhow!(
-                "the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}",
-                data.claim
-            )
-        })?;
     }
-
     for (name, data) in &manifest.images {
-        if manifest.failed_images.contains_key(name) {
-            continue;
+        if !manifest.failed_images.contains_key(name) {
+            let checked = verifier
+                .check_image(name, data)
+                .with_context(|| format!("cannot find all data of image {name} in the repository"));
+            result = result.and(checked);
         }
-        verifier.check_image(name, data).map_err(|error| {
-            anyhow!("the repository lacks data of image {name}: {error:#}; {REPAIR_ADVICE}")
-        })?;
     }
-    Ok(())
+    result
 }
 
 /// Reads the volumes of a group until no file changes between its listing and its read. Each

@@ -48,4 +48,4 @@ pub use restore_namespace::restore_namespace;
 pub use restore_volumes::restore_volumes;
 pub use storage::{Credentials, Location};
 pub use target::Target;
-pub use volume_data::Restore;
+pub use volume_data::{FoundDamage, Restore};

@@ -18,6 +18,8 @@ use tracing::debug;
 
 use crate::cluster::Cluster;
 
+/// Flag that a repeated command may add, but not drop: the interrupted run may have used it.
+pub(crate) const SKIP_DAMAGED: &str = "--skip-damaged";
 /// Annotation that a workload has for a moment, so that its controller reconciles it.
 const WAKE: &str = "backup.orlop.dev/unlocked";
 
@@ -70,7 +72,9 @@ pub(crate) fn for_command(
     };
 
     // `--to-node` may differ, because a node can be lost after the interruption.
-    let is_compared = |word: &&String| !word.starts_with("--to-node=");
+    let has_skipped = earlier.command.iter().any(|word| word == SKIP_DAMAGED);
+    let is_compared =
+        |word: &&String| !word.starts_with("--to-node=") && (has_skipped || *word != SKIP_DAMAGED);
     let is_same = earlier
         .command
         .iter()

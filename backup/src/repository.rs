@@ -4,41 +4,49 @@
 //! snapshot of `/volumes/NAME` for each volume and of `/images/NAMESPACE/NAME` for each Image.
 
 mod archive;
+mod blobs;
 mod check;
+mod files;
 mod images;
 mod prune;
+mod repair;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod verify;
 
-use std::io::{Cursor, Write};
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::io::{self, Cursor, Write};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use backup_core::catalog::{self, Wanted};
-use backup_core::manifest::{Manifest, VolumeBackup};
+use backup_core::manifest::Manifest;
 use bytes::Bytes;
 use jiff::Timestamp;
-use rustic_core::repofile::{Node, SnapshotFile};
+use parking_lot::Mutex;
+use rustic_core::repofile::{self, MasterKey, SnapshotFile};
 use rustic_core::{
-    ConfigOptions, Credentials, IndexedFullStatus, KeyOptions, LsOptions, OpenStatus,
-    RepositoryBackends, RepositoryOptions, RusticError, TreeId,
+    ConfigOptions, Credentials, DataId, Id, IndexedFullStatus, KeyOptions, OpenStatus,
+    ReadBackend as _, RepositoryBackends, RepositoryOptions, RusticError, WriteBackend,
 };
-use transfer::{Entry, FileType, Upload};
+use tracing::debug;
+use transfer::{Entry, FileType};
 
+pub(crate) use self::blobs::Damaged;
+use self::blobs::{RebuiltIndexes, unless_damaged};
 pub use self::check::Check;
+pub(crate) use self::files::{Paths, Root};
 pub(crate) use self::images::StoredImage;
-use crate::storage::{Backend, Location};
+use crate::storage::{Backend, Location, View};
 use crate::target::Target;
-use crate::tree::to_entry;
 pub(crate) use archive::{Archived, Files};
 pub use verify::Damage;
 pub(crate) use verify::Verifier;
 
 /// Advice after errors that a damaged file may have caused.
 pub(crate) const REPAIR_ADVICE: &str =
-    "if a file is damaged or missing, see `orlop backup verify` and `restic repair`";
+    "if a file is damaged or missing, run `orlop backup verify`, and then create a backup";
 
 const CLUSTER_DIR: &str = "/cluster";
 const STATE_FILE: &str = "cluster.backup";
@@ -48,13 +56,13 @@ const VOLUMES_DIR: &str = "/volumes";
 /// deleted.
 const HOST: &str = "orlop";
 
-/// Function that gets each file of a volume in a backup.
-type Visitor<'a> = &'a mut dyn FnMut(&Entry, &Node) -> Result<()>;
+/// Repository of rustic_core with an index in memory.
+type Index = rustic_core::Repository<IndexedFullStatus>;
 
 /// Purpose for which a repository is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Only reads. Any number of processes can do so.
+    /// Only reads, and records the damage that it finds. Any number of processes can do so.
     Read,
     /// Like `Read`, without a lock, so that nothing is written. A read fails if another process
     /// frees its data meanwhile.
@@ -71,11 +79,27 @@ pub struct Repository {
     key: String,
     /// Shows a line to the user.
     report: fn(&str),
-    inner: rustic_core::Repository<IndexedFullStatus>,
+    inner: Index,
+    rebuilt: RebuiltIndexes,
+    damaged_files: DamagedFiles,
+    /// Packs in which this process or an earlier command has found damage.
+    damaged_packs: Mutex<BTreeSet<Id>>,
+    /// Blobs of files of which this process has found no intact copy.
+    lost_blobs: Mutex<BTreeSet<DataId>>,
+    may_record_damage: bool,
+    /// Whether new snapshots are written with the clean index of [`blobs`].
+    avoids_damage: bool,
     /// Snapshots of Orlop whose data is in the index, oldest first.
     snapshots: Vec<SnapshotFile>,
     /// IDs of the backups that unfinished restores need. Retention keeps them.
     pub(crate) needed_by_restores: Vec<String>,
+}
+
+/// Index files and snapshot files that cannot be read. They are hidden from rustic_core.
+#[derive(Default)]
+struct DamagedFiles {
+    indexes: Vec<Id>,
+    snapshots: Vec<Id>,
 }
 
 /// Complete backup of a cluster.
@@ -94,7 +118,7 @@ pub struct Backup {
 pub struct Catalog {
     /// Backups in the order of their creation, whatever their times are.
     pub backups: Vec<Backup>,
-    /// Backups whose manifest cannot be read.
+    /// Backups whose manifest or snapshot file cannot be read.
     pub unreadable: Vec<Damage>,
 }
 
@@ -107,7 +131,7 @@ fn from_rustic(error: Box<RusticError>) -> anyhow::Error {
 }
 
 /// Returns a handle for the repository in a backend, without reading its key or its index.
-fn unopened_repository(backend: &Arc<Backend>) -> Result<rustic_core::Repository<()>> {
+fn unopened_repository(backend: &Arc<impl WriteBackend>) -> Result<rustic_core::Repository<()>> {
     let backends = RepositoryBackends::new(backend.clone(), None);
     rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends)
         .map_err(from_rustic)
@@ -133,20 +157,49 @@ fn open_with_key(backend: &Arc<Backend>, key: &str) -> Result<rustic_core::Repos
         })
 }
 
-/// Reads the index and the snapshots of Orlop. The snapshots are sorted with the oldest first.
+fn open_view(view: &Arc<View>, key: MasterKey) -> Result<rustic_core::Repository<OpenStatus>> {
+    unopened_repository(view)?
+        .open(&Credentials::Masterkey(key))
+        .map_err(from_rustic)
+}
+
+/// Reads the index and the snapshots of Orlop, without their damaged files. The snapshots are
+/// sorted with the oldest first.
 fn load(
-    opened: rustic_core::Repository<OpenStatus>,
-) -> Result<(
-    rustic_core::Repository<IndexedFullStatus>,
-    Vec<SnapshotFile>,
-)> {
-    // The index is read last, so that it has the data of all these snapshots.
-    let damaged = |error| anyhow!("{}; {REPAIR_ADVICE}", from_rustic(error));
-    let mut snapshots = opened
-        .get_matching_snapshots(|snapshot| snapshot.hostname == HOST)
-        .map_err(damaged)?;
-    snapshots.sort_by_key(position);
-    Ok((opened.to_indexed().map_err(damaged)?, snapshots))
+    backend: &Arc<Backend>,
+    key: &MasterKey,
+) -> Result<(Index, Vec<SnapshotFile>, DamagedFiles)> {
+    let load_without = |damaged: DamagedFiles| -> Result<_> {
+        let opened = open_view(&View::new(backend, damaged.all()), key.clone())?;
+        // The index is read last, so that it has the data of all these snapshots.
+        let mut snapshots = opened
+            .get_matching_snapshots(|snapshot| snapshot.hostname == HOST)
+            .map_err(from_rustic)?;
+        snapshots.sort_by_key(position);
+        Ok((
+            opened.to_indexed().map_err(from_rustic)?,
+            snapshots,
+            damaged,
+        ))
+    };
+    load_without(DamagedFiles::default()).or_else(|error| {
+        debug!(%error, "cannot load the repository; looking for damaged files");
+        load_without(DamagedFiles {
+            indexes: find_damaged(backend, repofile::FileType::Index)?,
+            snapshots: find_damaged(backend, repofile::FileType::Snapshot)?,
+        })
+    })
+}
+
+/// Reads all files of a kind, and returns the damaged files.
+fn find_damaged(backend: &Backend, kind: repofile::FileType) -> Result<Vec<Id>> {
+    let mut damaged = Vec::new();
+    for id in backend.list(kind).map_err(from_rustic)? {
+        if !backend.is_intact(kind, &id)? {
+            damaged.push(id);
+        }
+    }
+    Ok(damaged)
 }
 
 fn has_id(snapshot: &SnapshotFile, id: &str) -> bool {
@@ -170,6 +223,18 @@ fn position(snapshot: &SnapshotFile) -> Timestamp {
 
 fn tree_of(snapshot: &SnapshotFile) -> String {
     snapshot.tree.to_hex().to_string()
+}
+
+// === impl DamagedFiles ===
+
+impl DamagedFiles {
+    fn all(&self) -> BTreeSet<Id> {
+        self.indexes
+            .iter()
+            .chain(&self.snapshots)
+            .copied()
+            .collect()
+    }
 }
 
 // === impl Backup ===
@@ -229,12 +294,24 @@ impl Repository {
             } else {
                 open_with_key(&backend, key)?
             };
-            let (inner, snapshots) = load(opened)?;
+            let (inner, snapshots, damaged_files) = load(&backend, &opened.key())?;
+            for file in damaged_files.all() {
+                report(&format!(
+                    "warning: the index or snapshot file {file} of the repository is damaged"
+                ));
+            }
+            let damaged_packs = Mutex::new(backend.recorded_damage()?);
             Ok(Self {
                 backend,
                 key: key.clone(),
                 report,
                 inner,
+                rebuilt: RebuiltIndexes::default(),
+                damaged_files,
+                damaged_packs,
+                lost_blobs: Mutex::default(),
+                may_record_damage: mode != Mode::ReadUnlocked && !is_read_only,
+                avoids_damage: false,
                 snapshots,
                 needed_by_restores: Vec::new(),
             })
@@ -261,9 +338,12 @@ impl Repository {
 
     /// Reads snapshots and index again, so that they contain what was written since.
     pub(crate) fn reload(&mut self) -> Result<()> {
-        let opened =
-            unopened_repository(&self.backend)?.open(&Credentials::Masterkey(self.inner.key()));
-        (self.inner, self.snapshots) = load(opened.map_err(from_rustic)?)?;
+        (self.inner, self.snapshots, self.damaged_files) = load(&self.backend, &self.inner.key())?;
+        self.rebuilt = RebuiltIndexes::default();
+        self.lost_blobs.get_mut().clear();
+        self.damaged_packs
+            .get_mut()
+            .extend(self.backend.recorded_damage()?);
         Ok(())
     }
 
@@ -286,6 +366,12 @@ impl Repository {
                     .push(Damage::new(snapshot.id.to_string(), &error)),
             }
         }
+        for file in &self.damaged_files.snapshots {
+            catalog.unreadable.push(Damage {
+                backup: file.to_string(),
+                problem: "its snapshot file cannot be read".to_owned(),
+            });
+        }
         catalog
     }
 
@@ -296,17 +382,20 @@ impl Repository {
     /// When there is no such backup, its manifest cannot be read, or the user has to choose one.
     pub fn find(&self, id: Option<&str>, wanted: Wanted) -> Result<Backup> {
         if let Some(id) = id {
-            return self
-                .read_backup(self.snapshot_with(id)?)
-                .with_context(|| format!("cannot read backup {id}"));
+            return self.find_by_id(id);
         }
 
         const ADVICE: &str = "choose one with --backup; see `orlop backup list`";
         let mut listing = self.catalog();
+        if listing.backups.is_empty() {
+            self.require_no_orphan_after(Timestamp::MIN)?;
+        }
         let index =
             catalog::newest(&listing.manifests(), wanted).map_err(|error| match &error {
                 catalog::NewestError::Empty if listing.unreadable.is_empty() => anyhow!("{error}"),
-                catalog::NewestError::Empty => anyhow!("no backup can be read; {REPAIR_ADVICE}"),
+                catalog::NewestError::Empty => {
+                    anyhow!("no backup can be read; see `orlop backup list`")
+                }
                 catalog::NewestError::SeveralClusters(newest) => {
                     let describe = |backup: &Backup| {
                         format!(
@@ -329,6 +418,7 @@ impl Repository {
         let backup = listing.backups.swap_remove(index);
 
         // If a later backup is unreadable, the user must decide whether an older backup will do.
+        self.require_no_orphan_after(backup.time)?;
         let later = self
             .snapshots_of(CLUSTER_DIR)
             .skip_while(|snapshot| snapshot.id != backup.snapshot.id);
@@ -349,8 +439,22 @@ impl Repository {
     /// # Errors
     /// When the state cannot be read, or `output` cannot be written.
     pub fn read_state(&self, backup: &Backup, output: &mut dyn Write) -> Result<()> {
-        let file = self.node(backup.snapshot.tree, &format!("{CLUSTER_DIR}/{STATE_FILE}"))?;
-        self.dump(&file, output)
+        let error = match self.dump_state(backup, output) {
+            Err(error) if error.is::<Damaged>() => error,
+            result => return result,
+        };
+
+        let problem = format!("the objects of backup {} are damaged: {error}", backup.id);
+        for other in self.alternatives_to(backup)? {
+            if self.has_intact_state(&other)? {
+                bail!(
+                    "{problem}; the newest backup with intact objects is of {:.0}: use --backup {}",
+                    other.time,
+                    other.id
+                );
+            }
+        }
+        bail!("{problem}; no other backup has intact objects, but restic can restore files")
     }
 
     /// Completes a backup that was started at `time`, and returns it.
@@ -397,43 +501,49 @@ impl Repository {
         })
     }
 
-    /// Calls `visit` with the root directory of a volume, and with everything below it.
-    pub(crate) fn walk_volume(
-        &self,
-        volume: &str,
-        data: &VolumeBackup,
-        visit: Visitor,
-    ) -> Result<()> {
-        let root = self.node(
-            data.tree.parse().map_err(from_rustic)?,
-            &volume_path(volume),
-        )?;
-        visit(&to_entry(Path::new(""), &root), &root)?;
-
-        let options = LsOptions::default().recursive(true);
-        for file in self.inner.ls(&root, &options).map_err(from_rustic)? {
-            let (path, node) = file.map_err(from_rustic)?;
-            visit(&to_entry(&path, &node), &node)?;
+    fn find_by_id(&self, id: &str) -> Result<Backup> {
+        if self.damaged_snapshot(id).is_some() {
+            self.require_no_orphan_after(Timestamp::MIN)?;
         }
-        Ok(())
+        match self.snapshot_with(id) {
+            Ok(snapshot) => self
+                .read_backup(snapshot)
+                .with_context(|| format!("cannot read backup {id}")),
+            Err(error) => self
+                .orphans()?
+                .into_iter()
+                .find(|orphan| orphan.id == id)
+                .ok_or(error),
+        }
     }
 
-    /// Sends the files of a volume to a node.
-    pub(crate) fn read_volume(
-        &self,
-        volume: &str,
-        data: &VolumeBackup,
-        upload: &mut Upload,
-    ) -> Result<()> {
-        self.walk_volume(volume, data, &mut |entry, node| {
-            let needs_content = upload.add(entry)? && !node.is_dir();
-            if needs_content && let Err(error) = self.dump(node, upload) {
-                // If the receiving node has failed, its error is more exact.
-                upload.flush()?;
-                return Err(error);
-            }
-            Ok(())
-        })
+    /// Returns the backups whose manifest is intact. Unlike the catalog, fails if the storage
+    /// fails.
+    fn readable_backups(&self) -> Result<Vec<Backup>> {
+        let mut backups = Vec::new();
+        for snapshot in self.snapshots_of(CLUSTER_DIR) {
+            backups.extend(unless_damaged(self.read_backup(snapshot))?);
+        }
+        Ok(backups)
+    }
+
+    /// Returns the other backups of clusters with the same origin, newest first.
+    fn alternatives_to(&self, backup: &Backup) -> Result<Vec<Backup>> {
+        let mut backups = self.readable_backups()?;
+        backups.retain(|other| {
+            other.id != backup.id && other.manifest.is_related_to(&backup.manifest.cluster)
+        });
+        backups.reverse();
+        Ok(backups)
+    }
+
+    fn dump_state(&self, backup: &Backup, output: &mut dyn Write) -> Result<()> {
+        let file = self.node(backup.snapshot.tree, &format!("{CLUSTER_DIR}/{STATE_FILE}"))?;
+        self.dump(&file, output)
+    }
+
+    fn has_intact_state(&self, backup: &Backup) -> Result<bool> {
+        Ok(unless_damaged(self.dump_state(backup, &mut io::sink()))?.is_some())
     }
 
     fn delete<'a>(&self, snapshots: impl Iterator<Item = &'a SnapshotFile>) -> Result<()> {
@@ -468,17 +578,5 @@ impl Repository {
             manifest,
             snapshot: snapshot.clone(),
         })
-    }
-
-    /// Returns the file or directory at `path` in a tree. restic calls these entries nodes.
-    fn node(&self, tree: TreeId, path: &str) -> Result<Node> {
-        self.inner
-            .node_from_path(tree, Path::new(path))
-            .map_err(from_rustic)
-    }
-
-    /// Writes the content of a file to `output`.
-    fn dump(&self, node: &Node, mut output: &mut dyn Write) -> Result<()> {
-        self.inner.dump(node, &mut output).map_err(from_rustic)
     }
 }

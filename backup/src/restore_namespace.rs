@@ -413,6 +413,7 @@ fn plan<'a>(
         switch::require_permissions(cluster, name)?;
         claims::require_space(cluster, &plans)?;
     }
+    claims::check_data(restore, &plans, report);
     Ok(plans)
 }
 

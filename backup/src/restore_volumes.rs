@@ -86,7 +86,7 @@ pub fn restore_volumes(
             is_bound: true,
             is_excluded: claim.is_some_and(selection::is_excluded),
         };
-        match restore.plan_data(&mut files, request) {
+        match plan_volume(restore, &mut files, request) {
             Ok(plan) if from_node.is_none() && ignores_overwrite(restore, &plan) => {
                 report.set(subject, Outcome::Failed, IN_USE);
             }
@@ -137,6 +137,19 @@ pub fn restore_volumes(
         report.set(Subject::images(), Outcome::Failed, format!("{error:#}"));
     }
     Ok(report)
+}
+
+fn plan_volume(
+    restore: &Restore,
+    files: &mut NodeFiles,
+    request: VolumeRequest,
+) -> Result<DataPlan> {
+    let mut plan = restore.plan_data(files, request)?;
+    // A file that is kept counts too, because an interrupted run may have restored it.
+    if restore.skip_damaged {
+        plan.reason = restore.check_data(&plan)?;
+    }
+    Ok(plan)
 }
 
 /// Returns why a volume on `node` is not restored, or `None` if it is.

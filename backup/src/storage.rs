@@ -3,11 +3,13 @@
 //!
 //! To add one, implement [`Storage`] and register it in [`Location`].
 
+mod damage;
 mod directory;
 mod lock;
 mod s3;
 mod sftp;
 mod timeout;
+mod view;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,8 +29,11 @@ use tracing::debug;
 
 use self::lock::Lock;
 use self::timeout::FailFast;
+pub(crate) use self::view::View;
 
-/// Directory with the locks and the reserve. restic ignores it.
+/// Code of the errors of a storage that fails, which say nothing about the state of its files.
+pub(crate) const STORAGE_FAILED: &str = "storage";
+/// Directory with the locks, the reserve and the records of damage. restic ignores it.
 const OWN_DIR: &str = "orlop";
 /// Name of the *reserve*: a file that only takes up space. Freeing space begins with writing a new
 /// index, so on a full storage the reserve is deleted to make room for that index.
@@ -100,6 +105,7 @@ fn to_rustic_result<T>(action: &str, path: &str, result: Result<T>) -> RusticRes
             ErrorKind::Backend,
             format!("cannot {action} {path}: {error:#}"),
         )
+        .attach_error_code(STORAGE_FAILED)
     })
 }
 
@@ -376,14 +382,11 @@ impl ReadBackend for Backend {
     ) -> RusticResult<Bytes> {
         let path = path_of(kind, id);
         let offset = u64::from(offset);
-        let data = self
-            .storage
-            .read(&path, Some(offset..offset + u64::from(length)))
-            .and_then(|data| {
-                ensure!(data.len() == length as usize, "the file is truncated");
-                Ok(data)
-            });
-        to_rustic_result("read", &path, data)
+        let data = self.read_unless_lost(&path, Some(offset..offset + u64::from(length)));
+        to_rustic_result("read", &path, data)?.ok_or_else(|| {
+            let message = format!("{path} is missing, truncated or unreadable");
+            RusticError::new(ErrorKind::Backend, message)
+        })
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {

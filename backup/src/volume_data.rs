@@ -1,6 +1,8 @@
 //! Plans and writes the data of one restored volume. Restores of namespaces and of volumes share
 //! it.
 
+mod damage;
+
 use admin_types::restore::RestoreLock;
 use anyhow::{Context as _, Result, bail, ensure};
 use api::time::human_duration;
@@ -20,11 +22,13 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde_json::json;
 use transfer::{Size, VolumeId};
 
+pub use self::damage::FoundDamage;
 use crate::cluster::{Cluster, MOVING_FROM, claim_name, require_no_takeover, volume_id};
+use crate::namespace_lock::SKIP_DAMAGED;
 use crate::node_files::{
     NodeFiles, add_entry, existing_file_id, moving_file_id, require_can_keep_file,
 };
-use crate::repository::{Backup, Repository};
+use crate::repository::{Backup, Damaged, Paths, Repository, Root};
 use crate::switch::Switch;
 
 /// Source and settings of a restore.
@@ -43,6 +47,12 @@ pub struct Restore<'a> {
     pub skip_data: &'a [String],
     /// Whether only the plan is made.
     pub dry_run: bool,
+    /// Whether volumes are restored without their damaged files.
+    pub skip_damaged: bool,
+    /// Damage that the restore has found. A restore with damage must not count as a success.
+    pub damage: &'a FoundDamage,
+    /// Flags that select the repository in an advised command, each after a space.
+    pub repository_flags: &'a str,
 }
 
 /// Local volume for which a [`DataPlan`] is wanted.
@@ -87,14 +97,17 @@ impl Restore<'_> {
         })
     }
 
-    /// Appends the `--to-node` and `--skip-data` flags of this restore to the arguments of a
-    /// command.
+    /// Appends the flags `--to-node`, `--skip-data` and `--skip-damaged` of this restore to the
+    /// arguments of a command.
     pub(crate) fn with_flags(&self, mut command: Vec<String>) -> Vec<String> {
         if let Some(node) = self.to_node {
             command.push(format!("--to-node={node}"));
         }
         for claim in self.skip_data {
             command.push(format!("--skip-data={claim}"));
+        }
+        if self.skip_damaged {
+            command.push(SKIP_DAMAGED.to_owned());
         }
         command
     }
@@ -389,9 +402,21 @@ impl Restore<'_> {
         let data = self.backed_up_volume(&plan.source)?;
         let mut client = self.cluster.connect(&plan.node)?;
         let mut upload = client.create(file, self.restored_size(&plan.volume, data), replace)?;
-        self.repository
-            .read_volume(&plan.source, data, &mut upload)?;
-        Ok(upload.commit()?)
+        let root = Root::of_volume(&plan.source, data)?;
+        let skipped = match self.damage.of(&plan.source) {
+            Some(paths) if self.skip_damaged => paths,
+            _ => Paths::new(),
+        };
+        let Err(error) = self.repository.read_volume(&root, &skipped, &mut upload) else {
+            return Ok(upload.commit()?);
+        };
+
+        // The node discards the incomplete file when the connection ends.
+        drop(client);
+        if error.is::<Damaged>() {
+            self.check_data(plan)?;
+        }
+        Err(error)
     }
 
     fn backed_up_volume(&self, source: &str) -> Result<&VolumeBackup> {
@@ -406,10 +431,12 @@ impl Restore<'_> {
             return Ok(None);
         };
         let mut summary = Summary::default();
-        self.repository.walk_volume(source, data, &mut |entry, _| {
-            add_entry(&mut summary, entry);
-            Ok(())
-        })?;
+        // Damaged directories are left out here. They are reported if the data is needed.
+        self.repository
+            .walk(&Root::of_volume(source, data)?, &mut |entry, _| {
+                add_entry(&mut summary, entry);
+                Ok(())
+            })?;
         Ok(Some(summary))
     }
 

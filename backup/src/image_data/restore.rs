@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Error, Result, ensure};
 use backup_core::image::{self, Plan, Scope};
 use backup_core::report::{Outcome, Report, Subject};
 use oci::{Descriptor, Digest, ImageName, Reference};
@@ -14,7 +14,7 @@ use registry_core::image::ImageStatus;
 use tracing::debug;
 
 use crate::registry::{ClusterRegistry, Registry};
-use crate::repository::{Backup, Repository, StoredImage};
+use crate::repository::{Backup, Damaged, Repository, StoredImage};
 use crate::volume_data::Restore;
 
 /// Restore of one image.
@@ -75,7 +75,34 @@ pub(crate) fn restore_image(
     let image = ImageRestore::open(&registry, source, restore.repository, restore.backup);
     let result =
         image.and_then(|image| ImageRestore { name, ..image }.run(object, restore.dry_run));
-    result.unwrap_or_else(|error| (Outcome::Failed, format!("{error:#}")))
+    result.unwrap_or_else(|error| describe_failure(restore, source, &error))
+}
+
+/// Returns the report entry of an image that was not restored completely.
+fn describe_failure(restore: &Restore, source: &ImageName, error: &Error) -> (Outcome, String) {
+    if !error.is::<Damaged>() {
+        return (Outcome::Failed, format!("{error:#}"));
+    }
+    match restore.check_image(source) {
+        Ok(Some(advice)) if restore.skip_damaged => (Outcome::LeftOut, advice),
+        Ok(Some(advice)) => (
+            Outcome::Failed,
+            format!("{advice}, or go on without it with --skip-damaged"),
+        ),
+        Ok(None) => (Outcome::Failed, format!("{error:#}")),
+        Err(check_error) => (Outcome::Failed, format!("{error:#}; {check_error:#}")),
+    }
+}
+
+/// Keeps the first error about damage in `damage`, so that the intact tags are still restored.
+/// Later errors are only logged, because the registry refuses each manifest that lacks a blob.
+fn defer_damage(result: Result<()>, damage: &mut Option<Error>) -> Result<()> {
+    match result {
+        Err(error) if damage.is_some() => debug!(%error, "skipping a part of a damaged image"),
+        Err(error) if error.is::<Damaged>() => *damage = Some(error),
+        result => return result,
+    }
+    Ok(())
 }
 
 impl<'a> ImageRestore<'a> {
@@ -110,11 +137,12 @@ impl<'a> ImageRestore<'a> {
         let mut plan = self.plan(scope)?;
 
         let mut uploads = 0;
+        let mut damage = None;
         for digest in &plan.blobs {
             if !self.registry.has_blob(digest)? {
                 uploads += 1;
                 if !dry_run {
-                    self.upload(digest)?;
+                    defer_damage(self.upload(digest), &mut damage)?;
                 }
             }
         }
@@ -123,11 +151,16 @@ impl<'a> ImageRestore<'a> {
             // A tag may have been pushed during the uploads.
             plan = self.plan(scope)?;
             for digest in &plan.manifests {
-                self.put_manifest(&Reference::Digest(digest.clone()), digest)?;
+                let pushed = self.put_manifest(&Reference::Digest(digest.clone()), digest);
+                defer_damage(pushed, &mut damage)?;
             }
             for (tag, digest) in &plan.tags {
-                self.put_manifest(&Reference::Tag(tag.clone()), digest)?;
+                let pushed = self.put_manifest(&Reference::Tag(tag.clone()), digest);
+                defer_damage(pushed, &mut damage)?;
             }
+        }
+        if let Some(error) = damage {
+            return Err(error);
         }
 
         // Verify that all linked blobs can be read, and that all tags exist.

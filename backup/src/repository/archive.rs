@@ -97,6 +97,7 @@ impl Repository {
         let mut parent_ids = Vec::new();
         if path != CLUSTER_DIR
             && let Some(parent) = self.snapshots_of(path).last()
+            && self.is_usable_parent(parent)?
         {
             parent_ids.push(parent.id.to_hex().to_string());
         }
@@ -126,8 +127,12 @@ impl Repository {
             root: path.into(),
             files: Arc::new(files),
         };
-        let snapshot = self
-            .inner
+        let index = if self.avoids_damage {
+            self.clean_index()?
+        } else {
+            &self.inner
+        };
+        let snapshot = index
             .archive(&options, &source, snapshot, &[path.into()])
             .map_err(from_rustic);
         // A refused write explains a failure better than the error of rustic_core.

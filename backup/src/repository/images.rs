@@ -93,12 +93,8 @@ impl Repository {
         data: &ImageBackup,
     ) -> Result<StoredImage<'_>> {
         let root = self.node(data.tree.parse().map_err(from_rustic)?, &image_path(name))?;
-        let tree = self
-            .inner
-            .get_tree(&root.subtree.context("it is not a directory")?)
-            .map_err(from_rustic)?;
-        let files = tree
-            .nodes
+        let files = self
+            .read_tree(root.subtree.context("it is not a directory")?)?
             .into_iter()
             .map(|node| (node.name.clone(), node))
             .collect();

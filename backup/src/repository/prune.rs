@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use backup_core::manifest::ClusterId;
 use backup_core::retention::{self, Retention, Verdict};
+use rustic_core::repofile::SnapshotId;
 use rustic_core::{LimitOption, PruneOptions};
 use tracing::{debug, warn};
 
@@ -34,11 +35,13 @@ impl Repository {
     /// when a backup is the last backup of its cluster, has the newest data of a volume or an
     /// image, or cannot be read.
     pub fn delete_backups(&mut self, ids: &[String], force: bool) -> Result<()> {
-        let snapshots = ids
-            .iter()
-            .map(|id| self.snapshot_with(id))
-            .collect::<Result<Vec<_>>>()?;
-        let selected: BTreeSet<_> = snapshots.iter().map(|snapshot| snapshot.id).collect();
+        let mut selected = BTreeSet::new();
+        for id in ids {
+            selected.insert(match self.damaged_snapshot(id) {
+                Some(file) => SnapshotId::from(file),
+                None => self.snapshot_with(id)?.id,
+            });
+        }
 
         if !force {
             let catalog = self.catalog();
@@ -68,11 +71,10 @@ impl Repository {
             );
         }
 
-        self.delete(
-            self.snapshots
-                .iter()
-                .filter(|snapshot| selected.contains(&snapshot.id)),
-        )?;
+        // A damaged snapshot file may belong to a volume of a backup that stays.
+        self.repair_snapshots()?;
+        let files = Vec::from_iter(selected.iter().copied());
+        self.inner.delete_snapshots(&files).map_err(from_rustic)?;
         for id in &selected {
             (self.report)(&format!("deleted backup {id}"));
         }
@@ -184,7 +186,13 @@ impl Repository {
                 });
                 self.delete(unused_snapshots)?;
                 backend.delete_partial_packs()?;
-                self.prune()
+
+                let dependents = self.delete_damaged_packs()?;
+                if self.damaged_packs.lock().is_empty() {
+                    return self.prune();
+                }
+                self.warn_about_dependents(&dependents);
+                Ok(())
             });
 
             if let Err(error) = backend.fill_reserve() {

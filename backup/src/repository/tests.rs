@@ -1,10 +1,12 @@
 //! Tests with a repository in a temporary directory.
 
+mod damage;
+
 use std::io::{self, Read};
 
 use std::num::NonZeroUsize;
 
-use backup_core::manifest::ClusterId;
+use backup_core::manifest::{ClusterId, VolumeBackup};
 
 use super::*;
 
@@ -39,7 +41,8 @@ fn files(inode: u64, data: Option<&'static [u8]>) -> Files {
     }
 }
 
-fn back_up(repository: &mut Repository, files: Files) -> Option<Vec<u8>> {
+/// Creates a backup with one volume. Returns `None` if a file cannot be read.
+fn write_files(repository: &mut Repository, files: Files) -> Option<Backup> {
     let time = Timestamp::now();
     let archived = repository
         .write_volume("pvc-1", "shop/data", time, files)
@@ -62,16 +65,21 @@ fn back_up(repository: &mut Repository, files: Files) -> Option<Vec<u8>> {
         volumes: [("pvc-1".into(), volume)].into(),
         ..Manifest::default()
     };
-    repository
+    let backup = repository
         .write_backup("state".into(), manifest, time)
         .unwrap();
     repository.reload().unwrap();
+    Some(backup)
+}
+
+/// Like [`write_files`], but returns the content of `file` in the backup.
+fn back_up(repository: &mut Repository, files: Files) -> Option<Vec<u8>> {
+    let backup = write_files(repository, files)?;
+    let tree = backup.manifest.volumes["pvc-1"].tree.parse().unwrap();
     let mut data = Vec::new();
     repository
         .dump(
-            &repository
-                .node(archived.snapshot.tree, "/volumes/pvc-1/file")
-                .unwrap(),
+            &repository.node(tree, "/volumes/pvc-1/file").unwrap(),
             &mut data,
         )
         .unwrap();
@@ -230,13 +238,7 @@ fn damaged_data_is_named_and_does_not_replace_intact_data() {
     );
 
     std::fs::remove_file(&path).unwrap();
-    assert!(
-        repository
-            .apply_retention(&cluster("a"), NonZeroUsize::MIN.into())
-            .is_err()
-    );
-    repository.reload().unwrap();
-    assert_eq!(repository.catalog().backups.len(), 2);
+    assert_eq!(keep(&mut repository, 1).len(), 2);
     repository.delete_backups(&[newest.id], false).unwrap();
     assert!(damaged(&repository).is_empty());
 

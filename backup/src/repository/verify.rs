@@ -5,15 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use backup_core::manifest::{ImageBackup, VolumeBackup};
 use oci::ImageName;
-use rustic_core::repofile::{BlobType, IndexFile, PackId};
-use rustic_core::{CheckOptions, DataId, FileType, ReadBackend as _, TreeId};
+use rustic_core::repofile::{BlobType, Node};
+use rustic_core::{CheckOptions, DataId, FileType, TreeId};
 use tracing::warn;
 
+use super::blobs::{Damaged, pack_of};
 use super::images::image_path;
-use super::{Backup, Repository, from_rustic, tree_of, volume_path};
+use super::{Backup, Repository, find_damaged, from_rustic, tree_of, volume_path};
 
 /// Maximum number of restic's findings in an error.
 const MAX_FINDINGS: usize = 5;
@@ -31,11 +32,9 @@ pub struct Damage {
 /// Checks trees, each only once.
 pub(crate) struct Verifier<'a> {
     repository: &'a Repository,
-    /// Packs that exist with the size that the index records.
-    packs: BTreeSet<PackId>,
     intact_trees: BTreeSet<TreeId>,
     /// Sizes or errors of the blobs that were read; `None` if only their existence is checked.
-    blobs: Option<BTreeMap<DataId, Result<u64>>>,
+    blobs: Option<BTreeMap<DataId, Result<u64, Damaged>>>,
 }
 
 fn first_line(finding: &impl ToString) -> String {
@@ -45,6 +44,14 @@ fn first_line(finding: &impl ToString) -> String {
         .next()
         .unwrap_or_default()
         .to_owned()
+}
+
+/// Separates damage, which is the inner error, from a failure of the check itself.
+fn split_damage<T>(result: Result<T>) -> Result<Result<T, Damaged>> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(error) => error.downcast().map(Err),
+    }
 }
 
 // === impl Damage ===
@@ -61,25 +68,12 @@ impl Damage {
 // === impl Verifier ===
 
 impl<'a> Verifier<'a> {
-    /// Returns a verifier that checks that data is in the index and that its packs are complete,
-    /// without reading it.
+    /// Returns a verifier that checks that data is in the index and that its packs are not known to
+    /// be damaged, without reading it.
     pub fn new(repository: &'a Repository) -> Result<Self> {
-        let pack_files = repository.backend.list_with_size(FileType::Pack);
-        let sizes: BTreeMap<_, _> = pack_files.map_err(from_rustic)?.into_iter().collect();
-
-        let mut packs = BTreeSet::new();
-        let index_files = repository.inner.stream_files::<IndexFile>();
-        for file in index_files.map_err(from_rustic)? {
-            let (_, index) = file.map_err(from_rustic)?;
-            let complete = index
-                .packs
-                .iter()
-                .filter(|pack| sizes.get(&*pack.id) == Some(&pack.pack_size()));
-            packs.extend(complete.map(|pack| pack.id));
-        }
+        repository.survey_packs()?;
         Ok(Self {
             repository,
-            packs,
             intact_trees: BTreeSet::new(),
             blobs: None,
         })
@@ -114,13 +108,13 @@ impl<'a> Verifier<'a> {
             self.repository
                 .snapshots_of(path)
                 .any(|snapshot| tree_of(snapshot) == tree),
-            "its snapshot was deleted"
+            Damaged("its snapshot was deleted or is damaged".to_owned())
         );
         self.check_tree(tree.parse().map_err(from_rustic)?)
     }
 
     /// Checks all parts of a backup, and returns the damaged parts.
-    fn check_backup(&mut self, backup: &Backup) -> Vec<Damage> {
+    fn check_backup(&mut self, backup: &Backup) -> Result<Vec<Damage>> {
         let mut results = vec![self.check_tree(backup.snapshot.tree).context("objects")];
         for (name, data) in &backup.manifest.volumes {
             results.push(
@@ -134,72 +128,84 @@ impl<'a> Verifier<'a> {
                     .with_context(|| format!("image {name}")),
             );
         }
-        results
-            .into_iter()
-            .filter_map(Result::err)
-            .map(|error| Damage::new(backup.id.clone(), &error))
-            .collect()
+
+        let mut damages = Vec::new();
+        for error in results.into_iter().filter_map(Result::err) {
+            if !error.is::<Damaged>() {
+                return Err(error);
+            }
+            damages.push(Damage::new(backup.id.clone(), &error));
+        }
+        Ok(damages)
     }
 
-    /// Checks a tree with all its subtrees and blobs.
+    /// Checks a tree with all its subtrees and blobs. It continues after the first damage, so that
+    /// all damaged packs are recorded.
     fn check_tree(&mut self, root: TreeId) -> Result<()> {
         let mut pending = vec![root];
         let mut visited = BTreeSet::new();
+        let mut first_damage = None;
         while let Some(id) = pending.pop() {
             if self.intact_trees.contains(&id) || !visited.insert(id) {
                 continue;
             }
-            for node in self
-                .repository
-                .inner
-                .get_tree(&id)
-                .map_err(from_rustic)?
-                .nodes
-            {
-                if let Some(subtree) = node.subtree {
-                    pending.push(subtree);
+            match split_damage(self.repository.read_tree(id))? {
+                Ok(nodes) => {
+                    for node in nodes {
+                        pending.extend(node.subtree);
+                        first_damage = first_damage.or(self.check_content(&node)?);
+                    }
                 }
-                let size = node
-                    .content
-                    .iter()
-                    .flatten()
-                    .map(|blob| self.check_blob(*blob))
-                    .sum::<Result<u64>>()?;
-                ensure!(
-                    self.blobs.is_none() || size == node.meta.size,
-                    "{:?} has another size",
-                    node.name
-                );
+                Err(damage) => first_damage = first_damage.or(Some(damage)),
             }
+        }
+
+        if let Some(damage) = first_damage {
+            return Err(damage.into());
         }
         self.intact_trees.extend(visited);
         Ok(())
     }
 
+    /// Checks all blobs of a file, and returns the damage of the file.
+    fn check_content(&mut self, node: &Node) -> Result<Option<Damaged>> {
+        let mut size = 0;
+        let mut problem = None;
+        for id in node.content.iter().flatten() {
+            match split_damage(self.check_blob(*id))? {
+                Ok(bytes) => size += bytes,
+                Err(damage) => problem = Some(format!("{:?}: {damage}", node.name)),
+            }
+        }
+        if problem.is_none() && self.blobs.is_some() && size != node.meta.size {
+            problem = Some(format!("{:?} has another size", node.name));
+        }
+        Ok(problem.map(Damaged))
+    }
+
     /// Checks a blob. Returns its size, or 0 if this verifier does not read data.
     fn check_blob(&mut self, id: DataId) -> Result<u64> {
-        let inner = &self.repository.inner;
-        let pack = inner.get_index_entry(&id).map_err(from_rustic)?.pack;
-        ensure!(
-            self.packs.contains(&pack),
-            "pack {} is missing or truncated",
-            pack.to_hex().as_str()
-        );
-
+        let repository = self.repository;
         let Some(blobs) = &mut self.blobs else {
+            let is_in = |index| {
+                pack_of(index, BlobType::Data, *id)
+                    .is_some_and(|pack| !repository.damaged_packs.lock().contains(&pack))
+            };
+            let has_copy = is_in(&repository.inner) || is_in(repository.clean_index()?);
+            ensure!(
+                has_copy,
+                Damaged(format!("the pack of blob {id} is damaged or missing"))
+            );
             return Ok(0);
         };
-        let read = blobs.entry(id).or_insert_with(|| {
-            let data = inner.cat_blob(BlobType::Data, &id.to_hex());
-            data.map(|data| data.len() as u64).map_err(from_rustic)
-        });
-        match read {
-            Ok(size) => Ok(*size),
-            Err(error) => Err(anyhow!(
-                "cannot read pack {}: {error}",
-                pack.to_hex().as_str()
-            )),
+
+        if let Some(size) = blobs.get(&id) {
+            return Ok(size.clone()?);
         }
+        let data = split_damage(repository.read_blob(BlobType::Data, *id))?;
+        let size = data.map(|data| data.len() as u64);
+        blobs.insert(id, size.clone());
+        Ok(size?)
     }
 }
 
@@ -213,13 +219,14 @@ impl Repository {
     pub fn verify_backup(&self, backup: &Backup) -> Result<Vec<Damage>> {
         let mut verifier = Verifier::new(self)?;
         verifier.blobs = Some(BTreeMap::new());
-        Ok(verifier.check_backup(backup))
+        verifier.check_backup(backup)
     }
 
     /// Reads all data of all backups, and returns the parts of them that cannot be restored.
     ///
     /// # Errors
-    /// When the repository cannot be read, or is damaged in a way that affects no backup yet.
+    /// When the repository cannot be read, or its index is damaged although all backups can be
+    /// restored.
     pub fn verify(&self) -> Result<Vec<Damage>> {
         let results = self
             .inner
@@ -227,18 +234,29 @@ impl Repository {
             .map_err(from_rustic)?;
         // Despite its name, `is_ok` of rustic_core returns a `Result`.
         let is_intact = results.is_ok().is_ok();
+        if !is_intact {
+            // The damage may be in a blob that no backup uses now, but a later backup could reuse.
+            for pack in find_damaged(&self.backend, FileType::Pack)? {
+                self.record_damage(pack);
+            }
+        }
 
         let mut verifier = Verifier::new(self)?;
         // The check above reads whole packs, which is fast, but does not tell which backups need a
         // damaged pack. Finding those backups takes a read of each blob.
-        if !is_intact {
+        let damaged_count = self.damaged_packs.lock().len();
+        if !is_intact || damaged_count > 0 {
             verifier.blobs = Some(BTreeMap::new());
         }
 
         let catalog = self.catalog();
         let mut damages = catalog.unreadable;
         for backup in &catalog.backups {
-            damages.extend(verifier.check_backup(backup));
+            damages.extend(verifier.check_backup(backup)?);
+        }
+
+        if is_intact || !damages.is_empty() {
+            return Ok(damages);
         }
 
         let findings: Vec<_> = results
@@ -248,10 +266,14 @@ impl Repository {
             .map(|(_, finding)| first_line(finding))
             .collect();
         ensure!(
-            is_intact || !damages.is_empty(),
-            "the repository is damaged: {}; `restic check --read-data` shows details",
+            damaged_count > 0,
+            "all backups can be restored, but the repository is damaged: {}; the next backup \
+             repairs its index, and `restic check --read-data` shows details",
             findings.join("; ")
         );
+        (self.report)(&format!(
+            "warning: {damaged_count} packs are damaged, but no backup needs their damaged parts"
+        ));
         Ok(damages)
     }
 }

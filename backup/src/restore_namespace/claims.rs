@@ -235,14 +235,46 @@ pub(super) fn require_space(cluster: &Cluster, plans: &[ClaimPlan]) -> Result<()
     Ok(())
 }
 
+/// Reads data of the backup before anything is changed, and adds its damage to the report. The user
+/// can then still choose another backup. A switch needs no such check, because it can be cancelled.
+///
+/// With `--skip-damaged`, all data is read, including the data that an interrupted run has
+/// restored.
+pub(super) fn check_data(restore: &Restore, plans: &[ClaimPlan], report: &mut Report) {
+    let will_write = !restore.dry_run && report.failures().next().is_none();
+    for plan in plans {
+        let Some(data) = &plan.data else {
+            continue;
+        };
+        let is_written_directly = data.outcome == Outcome::Restored && data.switch.is_none();
+        if restore.skip_damaged || (will_write && is_written_directly) {
+            let subject = data_subject(plan.stored);
+            match restore.check_data(data) {
+                Ok(reason) => report.set(subject, plan.outcome, reason),
+                Err(error) => report.set(subject, Outcome::Failed, format!("{error:#}")),
+            }
+        }
+    }
+}
+
 /// Writes the incoming files of all switches, while the pods of their claims still run.
 pub(super) fn write_incoming(restore: &Restore, plans: &[ClaimPlan], number: u64) -> Result<()> {
     let mut written_volumes = Vec::new();
-    for data in plans.iter().filter_map(|plan| plan.data.as_ref()) {
-        if let Some(switch) = &data.switch {
-            restore.write_incoming(data, switch, number)?;
-            written_volumes.push(&data.volume);
+    let mut remaining = plans.iter().filter_map(|plan| plan.data.as_ref());
+    while let Some(data) = remaining.next() {
+        let Some(switch) = &data.switch else {
+            continue;
+        };
+        if let Err(error) = restore.write_incoming(data, switch, number) {
+            // The user needs to know the damage of all claims to decide how to go on.
+            if restore.damage.count() > 0 {
+                for other_error in remaining.filter_map(|other| restore.check_data(other).err()) {
+                    (restore.cluster.report)(&format!("{other_error:#}"));
+                }
+            }
+            return Err(error);
         }
+        written_volumes.push(&data.volume);
     }
 
     // Another client may have changed a volume during the uploads.

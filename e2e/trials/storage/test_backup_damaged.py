@@ -1,6 +1,6 @@
 """One bit of a volume's data changes in the repository.
 
-Later backups reuse that data without reading it (restic #4801).
+Later backups reuse data without reading it (restic #4801).
 """
 
 from pathlib import Path
@@ -43,8 +43,17 @@ def test_backup_damaged(cluster: Cluster, database: Database, work: Path) -> Non
             with attempt:
                 assert "cannot be restored" in " ".join(alerts.firing())
 
+    # The server's next backup repairs the earlier backup too.
+    assert "not reusing" in target.enable("--verify-interval", "168h").output
+    cluster.orlop("backup", "verify")
+
     # With a long interval, only the commands verify the repository.
-    assert "may reuse damaged data" in target.enable("--verify-interval", "168h").output
+    earlier_packs = set(target.folder.glob("data/*/*"))
+    database.shell("head -c 4000000 /dev/urandom >table")
+    cluster.orlop("backup", "create")
+    pack = largest_pack(target.folder)
+    assert pack not in earlier_packs
+    flip_bit(pack)
     result = verify(check=False)
     assert not result.ok
     assert database.claim in result.output

@@ -34,7 +34,7 @@ def test_foreign(clusters: LocalClusters, work: Path) -> None:
 
 
 def test_truncated(database: Database, backups: Backups) -> None:
-    """The verification names the volume, and no later backup succeeds without the missing data.
+    """The verification names the volume, and the next backup stores the missing data again.
 
     A file with the data of the volume has lost its second half (restic #3082).
     """
@@ -47,6 +47,5 @@ def test_truncated(database: Database, backups: Backups) -> None:
     assert not result.ok
     assert database.claim in result.output
 
-    # The next backup may fail. If it succeeds, it must be restorable.
-    if backups.create(check=False).ok:
-        backups.restore_data(*database.restore_arguments, "--to-claim", "copy")
+    backups.create()
+    backups.restore_data(*database.restore_arguments, "--to-claim", "copy")

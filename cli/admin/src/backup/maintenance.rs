@@ -135,7 +135,8 @@ pub(super) fn verify(ListArgs { source, .. }: ListArgs) -> Result<()> {
     }
     ensure!(
         intact == total,
-        "{} of {total} backups are damaged, and later ones may reuse their data. Use another repository, or delete the damaged packs and run `restic repair index`",
+        "{} of {total} backups are damaged. Check the disk of the repository, and create a backup: \
+         it stores the damaged data again if the cluster still has it",
         total - intact
     );
     Ok(())

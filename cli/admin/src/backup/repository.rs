@@ -2,10 +2,12 @@
 
 pub(super) mod restore_data;
 
+use std::sync::Arc;
+
 use anyhow::Context as _;
 use api::time::human_duration;
 use api_typed::size::human_size;
-use backup::{Backup, Mode, Restore};
+use backup::{Backup, FoundDamage, Mode, Restore};
 use backup_core::catalog::Wanted;
 use backup_core::namespace::StoredObject;
 use backup_core::report::Report;
@@ -15,7 +17,7 @@ use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use kubectl::client_config::{CliSession, GlobalArgs};
-use kubectl::error::Result;
+use kubectl::error::{Error, Result};
 use kubectl::terminal_text::escape_cell;
 
 use super::{RepositoryArgs, contents};
@@ -24,6 +26,8 @@ use crate::{blocking, cluster_of, restored_cluster};
 
 /// Start of the message that names the backup of a restore. Its ID follows.
 pub(super) const USING_BACKUP: &str = "using backup ";
+/// Exit status of a restore that has done everything except for the damaged files.
+pub(super) const SKIPPED_DAMAGE: u8 = 3;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CommonRestoreArgs {
@@ -46,6 +50,10 @@ pub(super) struct CommonRestoreArgs {
     /// repeated
     #[arg(long, value_name = "[NAMESPACE/]CLAIM")]
     skip_data: Vec<String>,
+    /// Restore the intact files of a damaged backup, and leave out the others. The exit status is 3
+    /// if any file is damaged
+    #[arg(long)]
+    skip_damaged: bool,
     /// Only show what would be restored, kept and left out
     #[arg(long)]
     dry_run: bool,
@@ -215,6 +223,8 @@ impl CommonRestoreArgs {
             Mode::Read
         };
         let cluster = cluster_of(&session);
+        let damage = Arc::new(FoundDamage::default());
+        let found_damage = damage.clone();
         blocking(
             self,
             move |Self {
@@ -224,6 +234,7 @@ impl CommonRestoreArgs {
                       overwrite,
                       adopt,
                       skip_data,
+                      skip_damaged,
                       dry_run,
                       plan_output,
                       ..
@@ -247,11 +258,24 @@ impl CommonRestoreArgs {
                     to_node: to_node.as_deref(),
                     choice: Choice { adopt, overwrite },
                     skip_data: &skip_data,
+                    skip_damaged,
+                    damage: &found_damage,
+                    repository_flags: &source.flags(),
                     dry_run,
                 })?;
                 print_report(&report, dry_run, &plan_output)
             },
         )
-        .await
+        .await?;
+
+        let count = damage.count();
+        if count > 0 {
+            kubectl::report!(
+                "error: {count} files or directories of the backup are damaged, and are missing \
+                 from the data that is restored from it"
+            );
+            return Err(Error::Exit(SKIPPED_DAMAGE));
+        }
+        Ok(())
     }
 }

@@ -104,11 +104,6 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         .display()
         .to_string();
     let change = |record: BackupRecord| {
-        if record.repository == location_text && record.verification.error.is_some() {
-            kubectl::report!(
-                "warning: this backup may reuse damaged data; see `orlop why backup/schedule`"
-            );
-        }
         record.after_manual_backup(&location_text, &key_file, Timestamp::now())
     };
     super::record::update(&session.client, &change).await;
