@@ -5,6 +5,7 @@ Each test installs two clusters over SSH, which takes minutes.
 
 import logging
 import random
+import re
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,6 +19,7 @@ from lab.simulation import ssh
 from lab.traffic import Response, http_get
 from lab.waiting import assert_becomes
 from trials.storage import targets
+from trials.storage.backups import backup_id, flip_bit
 
 pytestmark = pytest.mark.needs("ssh", "sshd")
 
@@ -58,6 +60,13 @@ class GuestBook:
 
     def deploy_and_lose(self, *servers: str, kind: str = "directory") -> None:
         """Installs a cluster, backs up the page "saved", changes it, and destroys the hosts."""
+        self.deploy(*servers, kind=kind)
+        self.write(self.lab.laptop, "lost")
+        for name in servers:
+            self.lab[name].power_off()
+
+    def deploy(self, *servers: str, kind: str = "directory") -> None:
+        """Installs a cluster, and backs up the page "saved"."""
         laptop = self.lab.laptop
         self.lab.add_nodes(*servers, flags=["--server"])
         laptop.orlop("create", "namespace", "book")
@@ -67,13 +76,13 @@ class GuestBook:
 
         self.write(laptop, "saved")
         self._enable_backups(kind)
-        self.write(laptop, "lost")
-        for name in servers:
-            self.lab[name].power_off()
 
     def write(self, laptop: Host, page: str) -> None:
+        self.shell(laptop, f"echo {page} >/www/index.html")
+
+    def shell(self, laptop: Host, script: str) -> str:
         in_service = laptop.orlop.bind("compose", "exec", "-T", "-n", "book", cwd=self.project)
-        in_service("web", "sh", "-c", f"echo {page} >/www/index.html; sync -f /www")
+        return in_service("web", "sh", "-c", f"{script}; sync -f /www").stdout
 
     def restore_command(self, *hosts: str) -> Program:
         logins = [f"root@{self.lab[name].public_address}" for name in hosts]
@@ -174,3 +183,38 @@ def test_second_disaster(book: GuestBook) -> None:
     book.lab["x"].power_off()
 
     book.assert_restores(["y"], "again")
+
+
+def test_damaged_backup(book: GuestBook) -> None:
+    """An unfinished restore can change its backup, or finish without the damaged files."""
+    book.deploy("a")
+    laptop = book.lab.laptop
+    book.shell(laptop, "echo small >/www/photo")
+    intact = backup_id(laptop.orlop("backup", "create"))
+    damaged = []
+    for page in ("older", "newest"):
+        earlier_packs = set(book.backup_directory.glob("data/*/*"))
+        book.write(laptop, page)
+        book.shell(laptop, "head -c 3000000 /dev/urandom >/www/photo")
+        damaged.append(backup_id(laptop.orlop("backup", "create")))
+        packs = set(book.backup_directory.glob("data/*/*")) - earlier_packs
+        flip_bit(max(packs, key=lambda pack: pack.stat().st_size))
+    book.lab["a"].power_off()
+    restore = book.restore_command("x", "y")
+
+    result = restore(check=False, timeout=600)
+    assert result.status == 1
+    assert re.search(rf'"/photo" .* intact is {intact}', result.output), result
+
+    # The file stands for a volume that the first attempt has restored.
+    volumes = "/var/lib/orlop/nodes/x/local-volumes"
+    on_server = book.lab["x"].run.bind("sh", "-c")
+    on_server(f"mkdir -p {volumes}; echo written >{volumes}/other")
+    result = restore("--backup", damaged[0], "--skip-damaged", check=False, timeout=600)
+    assert result.status == 3, result
+    assert book.shell(book.new_laptop, "cat /www/index.html").strip() == "older"
+    assert "written" in on_server("cat /var/lib/orlop/abandoned-*/nodes/x/*/other").stdout
+
+    result = restore("--backup", intact, check=False, timeout=600)
+    assert result.status == 1
+    assert "has finished" in result.output

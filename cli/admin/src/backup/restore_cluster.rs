@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::enable::EnableArgs;
 use super::on_server;
+use super::repository::SKIPPED_DAMAGE;
 use super::settings::{ACTIVE, StoredSettings};
 use super::source::read_recovery_file;
 use crate::node::restored::{self, HostsArgs, Installed, Source};
@@ -49,12 +50,17 @@ pub struct RestoreClusterArgs {
     /// Location of the repository for the new hosts, also for further backups. Default: that of the recovery file
     #[arg(long, value_name = "LOCATION")]
     repository: Option<Location>,
-    /// ID of the backup. Default: that of an interrupted run, or else the newest one
+    /// ID of the backup. An unfinished restore of another backup starts over. Default: the backup
+    /// of an interrupted run, or else the newest backup
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Go on without the data of this claim. Can be repeated
     #[arg(long, value_name = "[NAMESPACE/]CLAIM")]
     skip_data: Vec<String>,
+    /// Restore the intact files of a damaged backup, and leave out the others. The exit status is 3
+    /// if any file is damaged
+    #[arg(long)]
+    skip_damaged: bool,
     /// Only check the hosts and the backup, and show what would be lost
     #[arg(long)]
     dry_run: bool,
@@ -86,12 +92,14 @@ pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
     };
 
     let session = CliSession::with_client(client, "default");
+    let mut is_complete = true;
     if restored_cluster::is_unfinished(&session).await? {
         let advice = Error::Plain(
-            "the restore has not finished, so the cluster makes no backups; repeat the command"
+            "the restore has not finished, so the cluster makes no backups; repeat the command, \
+             or start over from another backup by adding --backup ID"
                 .to_owned(),
         );
-        restore_data(&session, arguments, &target, &backup)
+        is_complete = restore_data(&session, arguments, &target, &backup)
             .await
             .map_err(|error| Error::Many(vec![error, advice]))?;
     }
@@ -124,6 +132,13 @@ pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
         }
     }
     Error::all(errors)?;
+    if !is_complete {
+        report!(
+            "error: backup {} is restored without the damaged files that are named above",
+            backup.id
+        );
+        return Err(Error::Exit(SKIPPED_DAMAGE));
+    }
     print_line(&format!(
         "backup {} is restored on {}",
         backup.id,
@@ -132,12 +147,13 @@ pub(super) async fn run(arguments: &RestoreClusterArgs) -> Result<()> {
 }
 
 /// Restores the volumes, the images and the pods without a controller, and then allows backups.
+/// Returns `false` if damaged files were left out.
 async fn restore_data(
     session: &CliSession,
     arguments: &RestoreClusterArgs,
     target: &Target,
     backup: &Description,
-) -> Result<()> {
+) -> Result<bool> {
     // The settings in the backup may have another location, or credentials that were replaced since.
     let (mut stored, previous) = StoredSettings::read(&session.client)
         .await
@@ -160,7 +176,14 @@ async fn restore_data(
             .iter()
             .map(|claim| format!("--skip-data={claim}")),
     );
-    on_server::run(session, &command, None, &mut |_| {}).await?;
+    if arguments.skip_damaged {
+        command.push("--skip-damaged".to_owned());
+    }
+    let is_complete = match on_server::run(session, &command, None, &mut |_| {}).await {
+        Ok(()) => true,
+        Err(Error::Exit(SKIPPED_DAMAGE)) => false,
+        Err(error) => return Err(error),
+    };
 
     for pod in &backup.pods {
         if let Err(error) = session.client.create(pod).await
@@ -169,10 +192,11 @@ async fn restore_data(
             return Err(error.into());
         }
     }
-    Ok(session
+    session
         .client
         .delete::<ConfigMap>(Some(NAMESPACE), UNFINISHED, &DeleteOptions::default())
-        .await?)
+        .await?;
+    Ok(is_complete)
 }
 
 /// Waits until `orlop why` has nothing to say against any workload. Does not wait for a host that the cluster lacks.

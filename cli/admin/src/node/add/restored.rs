@@ -1,5 +1,7 @@
 //! Installs the hosts of `orlop backup restore-cluster`, with the steps of `node add`.
 
+mod abandon;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -78,6 +80,14 @@ struct Host<'a> {
     new: Option<(&'static str, String)>,
 }
 
+/// Result of the checks of all hosts.
+struct Checked {
+    /// Backup to restore. Without `--backup`, an interrupted command has chosen it.
+    backup: Description,
+    /// Whether an unfinished restore must first be removed from the hosts.
+    starts_over: bool,
+}
+
 /// Returns the number of servers: as many as before if there are enough hosts, but an odd number.
 fn server_count(previous: usize, hosts: usize) -> usize {
     previous.min(hosts).saturating_sub(1) / 2 * 2 + 1
@@ -96,11 +106,26 @@ pub async fn install(
             .map(|destination| arguments.for_host(destination, source)),
     );
     let mut hosts = Vec::new();
-    let result = match check(&all, source, &mut hosts).await {
-        Ok(_) if dry_run => Ok(None),
-        Ok(backup) => start(&mut hosts, source, backup, arguments).await.map(Some),
-        Err(error) => Err(error),
-    };
+    let result: Result<_> = async {
+        let Checked {
+            backup,
+            starts_over,
+        } = check(&all, source, &mut hosts).await?;
+        if dry_run {
+            return Ok(None);
+        }
+        if starts_over {
+            abandon::uninstall(&mut hosts).await?;
+            hosts.clear();
+            let chosen = Source {
+                backup: Some(&backup.id),
+                ..*source
+            };
+            check(&all, &chosen, &mut hosts).await?;
+        }
+        start(&mut hosts, source, backup, arguments).await.map(Some)
+    }
+    .await;
 
     for host in &mut hosts {
         host.addition.remove_upload().await;
@@ -108,19 +133,17 @@ pub async fn install(
     result
 }
 
-/// Logs in to the hosts, and adds them to `hosts`. Returns the backup to restore. After an
-/// interrupted command, this is the backup that the command used.
+/// Logs in to the hosts, checks them, and adds them to `hosts`.
 async fn check<'a>(
     all: &'a [NodeAddArgs],
     source: &Source<'_>,
     hosts: &mut Vec<Host<'a>>,
-) -> Result<Description> {
+) -> Result<Checked> {
     existing_cluster(&all[0]).await?;
     hosts.push(Host::connect(&all[0], true).await?);
     let previous = hosts[0].restore();
-    let id = source
-        .backup
-        .or(previous.as_deref().and_then(|name| name.split(' ').next()));
+    let previous_id = previous.as_deref().and_then(|name| name.split(' ').next());
+    let id = source.backup.or(previous_id);
     let backup = hosts[0].describe(source, id).await?;
 
     let servers = server_count(backup.servers.len(), all.len());
@@ -134,13 +157,13 @@ async fn check<'a>(
     }
 
     // The original and other restores have the same CA, so only the name tells them from this one.
-    let name = [
-        vec![backup.id.clone()],
-        source.mode.flags(),
-        vec![format!("on {}", all[0].destination)],
-    ]
-    .concat()
-    .join(" ");
+    let name_for = |id: &str| {
+        let mut words = vec![id.to_owned()];
+        words.extend(source.mode.flags());
+        format!("{} on {}", words.join(" "), all[0].destination)
+    };
+    let name = name_for(&backup.id);
+    let previous_name = previous_id.map(name_for);
     for (index, host) in hosts.iter().enumerate() {
         let Addition {
             arguments,
@@ -149,9 +172,7 @@ async fn check<'a>(
             ..
         } = &host.addition;
         let is_own = |ca: &str| {
-            previous.is_some()
-                && host.restore().as_ref() == Some(&name)
-                && is_same_cluster(ca, &backup.ca)
+            previous.is_some() && host.restore() == previous_name && is_same_cluster(ca, &backup.ca)
         };
         if facts
             .installation()?
@@ -176,6 +197,17 @@ async fn check<'a>(
         );
     }
 
+    let starts_over = match previous_id {
+        Some(id) => abandon::is_needed(&mut hosts[0], id != backup.id).await?,
+        None => false,
+    };
+    if starts_over {
+        report!(
+            "the unfinished restore starts over: its objects are deleted, and the files of its \
+             volumes are set aside"
+        );
+    }
+
     let connection = all[0].cluster.global();
     let configs = kubeconfig::read_all(&connection)?;
     kubeconfig::entry_name(
@@ -192,7 +224,10 @@ async fn check<'a>(
     for (_, config) in hosts.iter_mut().filter_map(|host| host.new.as_mut()) {
         *config = host_config::with_restore(config, &name);
     }
-    Ok(backup)
+    Ok(Checked {
+        backup,
+        starts_over,
+    })
 }
 
 /// Restores the store on the first host, and lets the others join.
@@ -387,7 +422,7 @@ impl<'a> Host<'a> {
             arguments, plan, ..
         } = &self.addition;
         let advice = self.restore().map(|name| {
-            format!(". To continue its restore, name the same backup, flags and first host: {name}")
+            format!(". To continue its restore, name the same flags and first host: {name}")
         });
         Error::Message(format!(
             "{} is node {} of another cluster, and its data may be newer than the backup; name only hosts without Orlop{}",

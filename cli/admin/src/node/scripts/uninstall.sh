@@ -1,5 +1,6 @@
 # Removes the role $1 with the data directory $2, and leaves the configuration $3. Prints the paths that are left.
 # Only what is known to be disposable is deleted: local volumes, backups and manifests stay.
+# With $4, the local volumes move to that folder of the data directory, where no later node uses them.
 data=$(readlink -f "$2")
 output=$(systemctl disable --now "orlop-$1.service" 2>&1) || { echo "$output"; exit 1; }
 if ! flock -n "$data/lock" true; then
@@ -30,8 +31,16 @@ for node in nodes/*/; do
         -exec rm -rf --one-file-system {} +
 done
 [ ! -d nodes ] || find nodes -maxdepth 2 -type d -empty -delete
+if [ -n "${4:-}" ]; then
+    # The folders stay, because they can be links or mount points.
+    for file in nodes/*/local-volumes/* nodes/*/local-snapshots/*; do
+        [ -e "$file" ] || continue
+        (umask 077 && mkdir -p "$4/${file%/*}")
+        mv "$file" "$4/$file"
+    done
+fi
 # Last, because these identify the host when the command is repeated.
-rm -rf server.json pki
+rm -rf server.json pki restore-abandoned
 cd /
 rmdir "$data/manifests" "$2" 2>/dev/null || true
 rm -rf "/etc/systemd/system/orlop-$1.service" /usr/local/bin/orlop /usr/local/bin/.orlop-upload
