@@ -138,14 +138,22 @@ fn unverified(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
         return (!interval.is_zero() && age - VERIFY_TIME > interval).then_some(finding);
     };
 
+    let create = Fix::guess("create a backup, which stores damaged data again")
+        .command(format!("orlop backup create{}", repository_flags(cx)));
     // This also works with the flags of the servers, because the settings take precedence.
     let replace =
-        Fix::guess("if data is damaged, change to a new repository; keep the old one and its key");
+        Fix::guess("if damage returns, change to a new repository; keep the old one and its key");
     let replace = replace.command(format!("{ENABLE} --recovery-file FILE"));
     let message = format!("could not verify a backup: {error}");
     let finding = Finding::broken("BackupVerificationFailed", schedule_id(), message);
-    let effect = "later backups may reuse damaged data, so the schedule deletes no old ones";
-    Some(finding.evidence(effect).fix(repeat).fix(replace))
+    let effect = "older backups may have the only intact data, so the schedule deletes none";
+    Some(
+        finding
+            .evidence(effect)
+            .fix(create)
+            .fix(repeat)
+            .fix(replace),
+    )
 }
 
 /// Returns the finding that the last scheduled backup has warnings.
