@@ -14,7 +14,7 @@ use api_typed::local_volume::node_of;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::pod::is_terminal;
-use api_typed::shared_volume::Export;
+use api_typed::shared_volume::{Export, has_nfs};
 use api_typed::storage;
 use backup_core::move_steps::{self, MoveState, SourceFile, Start, Step};
 use backup_core::volume_file::{Choice, FoundFile};
@@ -250,7 +250,7 @@ impl Cluster {
             Export::of(volume).is_some_and(|export| export.pods.contains(uid))
         };
         for pod in &self.pods_using(volume)? {
-            if is_terminal(pod) || mounts_through_nfs(pod.uid(), volume) {
+            if is_terminal(pod) || (has_nfs(node) && mounts_through_nfs(pod.uid(), volume)) {
                 continue;
             }
 

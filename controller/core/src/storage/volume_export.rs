@@ -1,9 +1,11 @@
-//! Lets pods on other nodes use a ReadWriteMany or ReadOnlyMany local volume:
+//! Lets pods on several nodes use a ReadWriteMany or ReadOnlyMany local volume:
 //! `docs/adr/077-shared-volumes.md`.
 //!
-//! Such pods are the *clients*. While a volume has clients, it also has a *server pod* on its own
-//! node, a Service that gives the server a stable address, a NetworkPolicy that admits only the
-//! nodes of the clients, and an [`Export`] annotation that describes all this to the nodes.
+//! The *clients* are the pods that mount the volume through NFS: the pods on other nodes, and with
+//! [`NFS_ONLY`] also the pods on the volume's node. While a volume has clients, it also has a
+//! *server pod* on its own node, a Service that gives the server a stable address, a NetworkPolicy
+//! that admits only the nodes of the clients, and an [`Export`] annotation that describes all this
+//! to the nodes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,7 +17,10 @@ use api_typed::object::{Object as _, TypedObject, controller_reference};
 use api_typed::pod::{addresses, is_terminal, node_name};
 use api_typed::replication::Record;
 use api_typed::service::cluster_ips;
-use api_typed::shared_volume::{EXPORT, Export, PORT, SERVER_LABEL, SERVER_POD_LABEL, is_shared};
+use api_typed::shared_volume::{
+    EXPORT, Export, NFS_ONLY, PORT, SERVER_LABEL, SERVER_POD_LABEL, has_nfs, is_local_client,
+    is_shared,
+};
 use api_typed::storage;
 use formats::cidr::{IpFamily, IpNet};
 use jiff::Timestamp;
@@ -40,8 +45,12 @@ use crate::storage::binding::claim_of;
 const SERVICE_NAMESPACE: &str = "kube-system";
 /// Start of the names of the objects. The name of the volume follows.
 const PREFIX: &str = "nfs-";
-/// Maximum time for which a server pod that someone else has deleted still serves its clients.
-const STOP_DELAY_SECONDS: i64 = 60;
+/// Time for which a server pod that someone else has deleted still serves its clients, in addition
+/// to their grace period.
+const STOP_DELAY_SECONDS: i64 = 30;
+/// Grace periods of clients that a server pod allows for. The minimum is for later clients.
+const MIN_GRACE_SECONDS: i64 = 30;
+const MAX_GRACE_SECONDS: i64 = 3600;
 const WRITE: &[&str] = &["create", "delete", "get", "list", "patch", "watch"];
 
 /// Controller of shared volumes. A key is a PersistentVolume.
@@ -102,7 +111,7 @@ impl Controller for VolumeExportController {
             .when(|change| {
                 change.differs(|node| {
                     let addresses = IpFamily::ALL.map(|family| node_address(node, family));
-                    (node.label(SERVER_LABEL).is_some(), addresses)
+                    (node.label(SERVER_LABEL).is_some(), has_nfs(node), addresses)
                 })
             })
             .maps::<Service>(|_, change| volume_in_name(change))
@@ -170,8 +179,8 @@ impl<'a> Reconciler<'a> {
         })
     }
 
-    /// Updates the node affinity, which changes after a move or when the node gains or loses the
-    /// ability to serve volumes. Returns whether a write was planned.
+    /// Updates the node affinity and [`NFS_ONLY`], which change after a move or when the node gains
+    /// or loses the ability to serve volumes. Returns whether a write was planned.
     fn update_affinity(&mut self) -> bool {
         let Some(node) = self.cache.named::<Node>("", self.node) else {
             return false;
@@ -179,11 +188,15 @@ impl<'a> Reconciler<'a> {
         let current = json!(self.volume.spec);
         let mut wanted = current.clone();
         set_node(&mut wanted, node);
+        let nfs_only = if has_nfs(node) { Some("true") } else { None };
 
-        if wanted == current {
+        if wanted == current && self.volume.annotation(NFS_ONLY) == nfs_only {
             return false;
         }
-        self.patch_volume(json!({"spec": {"nodeAffinity": wanted["nodeAffinity"]}}));
+        self.patch_volume(json!({
+            "metadata": {"annotations": {NFS_ONLY: nfs_only}},
+            "spec": {"nodeAffinity": wanted["nodeAffinity"]},
+        }));
         true
     }
 
@@ -224,8 +237,7 @@ impl<'a> Reconciler<'a> {
             return;
         }
 
-        users.retain(|pod| was_client(pod) || !pod.is_terminating());
-        users.retain(|pod| node_name(pod).is_some_and(|node| node != self.node));
+        users.retain(|pod| was_client(pod) || self.needs_export(pod));
         if users.is_empty() || is_switching {
             return self.remove_export(&servers);
         }
@@ -259,9 +271,23 @@ impl<'a> Reconciler<'a> {
             self.patch_volume(json!({"metadata": {"annotations": {EXPORT: encode(&export)}}}));
         }
         self.ensure_network_policy(&export.clients);
-        let are_clients_stopping = users.iter().any(|pod| pod.is_terminating());
-        let server = self.ensure_server(are_clients_stopping, cx.now);
+        let server = self.ensure_server(&users, cx.now);
         self.ensure_endpoint(service, family, server);
+    }
+
+    /// Returns whether a pod of the claim is going to mount the volume through NFS.
+    fn needs_export(&self, pod: &Pod) -> bool {
+        let Some(node) = node_name(pod) else {
+            return false;
+        };
+        !pod.is_terminating() && (node != self.node || is_local_client(pod, self.volume))
+    }
+
+    /// Returns whether the eviction of the server pod can start a switchover.
+    fn may_be_drained(&self) -> bool {
+        let node = self.cache.named::<Node>("", self.node);
+        let is_cordoned = node.and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true);
+        is_cordoned && Record::of(self.volume).is_some_and(|record| record.replica.is_some())
     }
 
     fn patch_volume(&mut self, body: Value) {
@@ -269,8 +295,8 @@ impl<'a> Reconciler<'a> {
         self.plan.push_sequential(write);
     }
 
-    /// Deletes a server pod with a grace period of one second, which cuts short its wait of
-    /// [`STOP_DELAY_SECONDS`].
+    /// Deletes a server pod with a grace period of one second, which cuts short its wait for the
+    /// clients.
     fn stop_server(&mut self, pod: &Pod) {
         if pod
             .metadata
@@ -350,14 +376,16 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Returns the server pod. Replaces the pod if it is missing, has ended, is on another node, or
-    /// lacks its label. A deleted server pod keeps serving while clients are stopping.
-    fn ensure_server(&mut self, are_clients_stopping: bool, now: Timestamp) -> Option<&'a Pod> {
+    /// lacks its label. A deleted server pod keeps serving while clients are stopping, or are about
+    /// to stop for a switchover.
+    fn ensure_server(&mut self, clients: &[&Pod], now: Timestamp) -> Option<&'a Pod> {
         let namespace = self.claim.namespace();
         let Some(pod) = self.cache.named::<Pod>(namespace, &self.name) else {
-            let message = "Cannot create the pod that serves the volume to other nodes: ";
+            let message = "Cannot create the pod that serves the shared volume: ";
             let failure = EventInfo::warning(self.claim, "FailedCreate", message);
             self.plan.push_sequential(
-                create::<Pod>(Some(namespace), self.server_pod_document()).on_failure(failure),
+                create::<Pod>(Some(namespace), self.server_pod_document(clients))
+                    .on_failure(failure),
             );
             return None;
         };
@@ -371,10 +399,11 @@ impl<'a> Reconciler<'a> {
             return None;
         }
 
+        let must_linger = clients.iter().any(|pod| pod.is_terminating()) || self.may_be_drained();
         if is_terminal(pod)
             || node_name(pod) != Some(self.node)
             || pod.label(SERVER_POD_LABEL) != Some(self.claim.uid())
-            || (pod.is_terminating() && !are_clients_stopping)
+            || (pod.is_terminating() && !must_linger)
         {
             self.stop_server(pod);
             return None;
@@ -384,7 +413,13 @@ impl<'a> Reconciler<'a> {
 
     /// Returns a pod that only waits. It fits each Pod Security Standard, and quotas that demand
     /// requests and limits.
-    fn server_pod_document(&self) -> Value {
+    fn server_pod_document(&self, clients: &[&Pod]) -> Value {
+        let longest_grace = clients
+            .iter()
+            .filter_map(|pod| pod.spec.as_ref()?.termination_grace_period_seconds)
+            .fold(MIN_GRACE_SECONDS, i64::max);
+        let stop_delay = longest_grace.min(MAX_GRACE_SECONDS) + STOP_DELAY_SECONDS;
+
         let container = json!({
             "name": "nfs",
             "image": "orlop.dev/pause:1",
@@ -392,7 +427,7 @@ impl<'a> Reconciler<'a> {
                 "requests": {"cpu": "0", "memory": "0"},
                 "limits": {"cpu": "100m", "memory": "32Mi"},
             },
-            "lifecycle": {"preStop": {"sleep": {"seconds": STOP_DELAY_SECONDS}}},
+            "lifecycle": {"preStop": {"sleep": {"seconds": stop_delay}}},
             "securityContext": {
                 "allowPrivilegeEscalation": false,
                 "capabilities": {"drop": ["ALL"]},
@@ -414,7 +449,7 @@ impl<'a> Reconciler<'a> {
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "priorityClassName": "system-node-critical",
-            "terminationGracePeriodSeconds": STOP_DELAY_SECONDS + 1,
+            "terminationGracePeriodSeconds": stop_delay + 1,
             "tolerations": [{"operator": "Exists"}],
         });
 

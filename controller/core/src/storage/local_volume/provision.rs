@@ -6,6 +6,7 @@ use api_typed::local_volume::{
     check_class, encode, has_full_allocation, node_of, set_node,
 };
 use api_typed::object::Object as _;
+use api_typed::shared_volume::{NFS_ONLY, has_nfs, requests_shared};
 use api_typed::snapshot::{VolumeSnapshot, source_snapshot};
 use api_typed::storage;
 use k8s_openapi::Resource as _;
@@ -331,5 +332,10 @@ fn volume_document(
         },
     });
     set_node(&mut volume["spec"], node);
+
+    // The first pod may mount the volume before the export controller has seen it.
+    if requests_shared(claim) && has_nfs(node) {
+        volume["metadata"]["annotations"][NFS_ONLY] = json!("true");
+    }
     volume
 }

@@ -1,6 +1,7 @@
 use api::component::storage::PROVISIONED_BY;
 use api_typed::local_volume::DRIVER;
 use api_typed::replication::{RECORD, Takeover};
+use api_typed::shared_volume::CLIENT_LABEL;
 
 use super::*;
 use crate::fake_cluster::FakeCluster;
@@ -134,5 +135,62 @@ fn server_outlasts_its_clients_only_in_a_switchover() {
 
         assert!(is_deleted(&cluster, "on-b"));
         assert_eq!(is_deleted(&cluster, "nfs-v"), !is_kept);
+    }
+}
+
+#[test]
+fn pod_on_the_node_of_the_volume_is_a_client_if_that_node_can_mount() {
+    let mut cluster = cluster();
+    let annotations = |cluster: &FakeCluster| {
+        cluster.get("persistentvolumes", "v")["metadata"]["annotations"].clone()
+    };
+    assert!(annotations(&cluster)[NFS_ONLY].is_null());
+
+    cluster.patch(
+        "nodes",
+        "a",
+        json!({"metadata": {"labels": {CLIENT_LABEL: "true"}}}),
+    );
+    cluster.settle();
+    cluster.remove("pods", &Key::new("default", "on-b"));
+    cluster.settle();
+
+    assert_eq!(annotations(&cluster)[NFS_ONLY], "true");
+    assert_eq!(
+        json!(export(&cluster).unwrap().clients),
+        json!(["10.0.0.1"])
+    );
+    assert!(!is_deleted(&cluster, "nfs-v"));
+}
+
+#[test]
+fn evicted_server_keeps_serving_if_a_switchover_can_follow() {
+    for (is_cordoned, expected_seconds) in [(true, 61), (false, 1)] {
+        let mut cluster = cluster();
+        let record = Record {
+            primary: "a".into(),
+            replica: Some("c".into()),
+            ..Record::default()
+        };
+        cluster.patch(
+            "persistentvolumes",
+            "v",
+            json!({"metadata": {"annotations": {RECORD: encode(&record)}}}),
+        );
+        cluster.patch(
+            "nodes",
+            "a",
+            json!({"spec": {"unschedulable": is_cordoned}}),
+        );
+
+        let deletion = json!({"deletionTimestamp": cluster.now, "deletionGracePeriodSeconds": 61});
+        cluster.patch("pods", "nfs-v", json!({"metadata": deletion}));
+        cluster.settle();
+
+        let server = cluster.get("pods", "nfs-v");
+        assert_eq!(
+            server["metadata"]["deletionGracePeriodSeconds"],
+            expected_seconds
+        );
     }
 }

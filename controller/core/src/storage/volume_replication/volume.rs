@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api_typed::app::snapshots::has_started;
 use api_typed::local_volume::{MOVING_FROM, encode, has_full_allocation, node_of, set_node};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_shut_down, is_terminal, node_name};
@@ -10,7 +11,7 @@ use api_typed::replication::{
     Assignment, File, InvalidSetting, MOVE_REQUEST, MoveRequest, RECORD, REPLICATE, Record,
     Replicate, Report, Settings, Takeover,
 };
-use api_typed::shared_volume::is_shared;
+use api_typed::shared_volume::{has_nfs, is_local_client, is_shared};
 use api_typed::storage;
 use api_typed::volume_integrity::{CHECK_REQUEST, RESUME_REQUEST};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
@@ -313,6 +314,10 @@ impl<'a> Volume<'a> {
             body["metadata"]["annotations"][CHECK_REQUEST] = json!(number.to_string());
         }
         if node_of(self.object) != Some(self.record.primary.as_str()) {
+            // With the access modes, the affinity keeps admitting the nodes of the clients.
+            if is_shared(self.object) {
+                body["spec"]["accessModes"] = json!(storage::volume_access_modes(self.object));
+            }
             set_node(&mut body["spec"], nodes.get(&self.record.primary)?);
         }
         let mut write =
@@ -408,10 +413,18 @@ impl<'a> Volume<'a> {
             return Vec::new();
         };
 
+        // The replacement of a client may be scheduled to the same node, where it waits for the
+        // next export. Deleting it would only produce another replacement.
+        let can_mount =
+            nodes.is_ready(previous_node) && nodes.get(previous_node).is_some_and(has_nfs);
+        let may_stay =
+            |pod: &Pod| can_mount && is_local_client(pod, self.object) && !has_started(pod);
+
         nodes
             .cache
             .referring_to::<Pod>(&claim.key())
             .filter(|pod| node_name(pod) == Some(previous_node) && needs_deletion(pod))
+            .filter(|pod| !may_stay(pod))
             .map(|pod| PodDeletion { pod, grace_seconds })
             .collect()
     }
