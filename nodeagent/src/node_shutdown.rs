@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use api_typed::shared_volume::is_server;
 use cri::ContainerState;
 use nodeagent_core::lifecycle::{NodeStopReason, PodEvent, PodStateMachine};
 use nodeagent_core::node_shutdown::{shutdown_groups, shutdown_priority};
@@ -23,6 +24,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to wait until the API server has the last status of the node and its pods.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Grace period of the server of a shared volume, which waits for all the time that it gets. The
+/// server is critical, so its regular clients on this node have already stopped.
+const NFS_SERVER_GRACE: Duration = Duration::from_secs(10);
 
 // === impl PodManager ===
 
@@ -103,6 +107,13 @@ async fn stop_group(group: &[PodHandle], reason: NodeStopReason, limit: Duration
     let mut longest = Duration::ZERO;
     for worker in group {
         let pod = worker.pod();
+        if is_server(&pod) {
+            let grace = limit.min(NFS_SERVER_GRACE);
+            longest = longest.max(grace);
+            worker.send(PodEvent::NodeStopping { reason, grace });
+            continue;
+        }
+
         let declared = pod::termination_grace_period(&pod);
         if declared > limit + Duration::from_secs(1) {
             tracing::warn!(

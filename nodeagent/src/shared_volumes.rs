@@ -1,5 +1,5 @@
-//! Runs the NFS servers of the local volumes that pods on other nodes use, and keeps the servers of
-//! other nodes from hanging the pods of this one: `docs/adr/077-shared-volumes.md`.
+//! Runs the NFS servers of this node's shared volumes, and keeps an absent server from hanging the
+//! pods that stop on this node: `docs/adr/077-shared-volumes.md`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::Object as _;
-use api_typed::shared_volume::{CLIENT_LABEL, Export, SERVER_LABEL, is_server};
+use api_typed::shared_volume::{CLIENT_LABEL, Export, NFS_ONLY, SERVER_LABEL, is_server};
 use api_typed::storage;
 use client::core::event_correlator::EventType;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
-use nodeagent_core::lifecycle::PodWorkerState;
+use nodeagent_core::lifecycle::{PodEvent, PodWorkerState};
 use serde_json::{Map, Value, json};
 use tokio_util::task::AbortOnDropHandle;
 use volume_store::nfs::{self, Host, Role};
@@ -119,23 +119,37 @@ fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandl
         )
     };
 
+    let mut wanted = Vec::new();
+    let mut stopping = Vec::new();
     for (uid, target) in pods.node.volumes.shared_mounts() {
-        let node = pods.node.clone();
         let is_wanted = match workers.iter().find(|handle| handle.pod().uid() == uid) {
             Some(handle) => is_running(&handle),
             // Until an API server has answered, an unknown pod may still be wanted.
-            None => node.own_node().is_none(),
+            None => pods.node.own_node().is_none(),
         };
         if is_wanted {
             tasks.remove(&target);
-            continue;
+            wanted.push(target);
+        } else {
+            stopping.push(target);
         }
+    }
 
+    for target in stopping {
+        let node = pods.node.clone();
+        let wanted = wanted.clone();
         tasks.entry(target.clone()).or_insert_with(|| {
             AbortOnDropHandle::new(tokio::spawn(async move {
-                node.volumes.abort_if_unanswered(target).await
+                node.volumes.abort_if_unanswered(target, wanted).await
             }))
         });
+    }
+
+    // After a move, the backoff of a client would add up to a minute to its downtime.
+    for handle in workers.iter().filter(is_running) {
+        if pods.node.volumes.awaits_export(handle.pod().uid()) {
+            handle.send(PodEvent::VolumesOutdated);
+        }
     }
 
     for pod in workers
@@ -148,8 +162,7 @@ fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandl
         tasks.entry(node.pod_dir(pod.uid())).or_insert_with(|| {
             AbortOnDropHandle::new(tokio::spawn(async move {
                 if let Err(error) = serve(&node, &pod).await {
-                    let message =
-                        format!("Cannot serve the volume to other nodes with NFS: {error}");
+                    let message = format!("Cannot serve the shared volume with NFS: {error}");
                     node.recorder
                         .event(pod.as_ref(), EventType::Warning, "FailedExport", message);
                 }
@@ -169,7 +182,7 @@ async fn serve(node: &KubeletContext, pod: &Pod) -> Result<(), ServeError> {
 
     let name = published.request.volume.name.clone();
     let volume: PersistentVolume = node.objects.saved.get(pod, None, &name).await?;
-    let Some(export) = Export::of(&volume) else {
+    let Some(mut export) = Export::of(&volume) else {
         return Ok(());
     };
     // Any pod can carry the label of a server, so check that the export names this pod.
@@ -188,9 +201,29 @@ async fn serve(node: &KubeletContext, pod: &Pod) -> Result<(), ServeError> {
         return Ok(());
     };
 
+    let has_local_clients = volume.annotation(NFS_ONLY).is_some();
+    let node_netns = node.config.netns.clone();
+
     // Unpublishing works on the same path, so `blocking` keeps it from running meanwhile.
     let target = published.request.target.clone();
     let served = blocking(&published.request.target, move || {
+        // A connection to a pod of the same node is not masqueraded. On a host with several
+        // networks, it can have another source than the node's address.
+        if has_local_clients {
+            let own_node = Host {
+                netns: node_netns.as_deref(),
+                name: &export.node,
+            };
+            match nfs::source_address(own_node, export.address) {
+                Ok(address) => export.clients.extend([address]),
+                Err(error) => tracing::warn!(
+                    volume = %name,
+                    %error,
+                    "no route to the Service of a shared volume; admitting only node addresses"
+                ),
+            }
+        }
+
         let host = Host {
             netns: Some(&netns),
             name: &name,

@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxAttributes, StatxFlags};
 
 use hostfs::mounts::{self, is_mount_point};
 
@@ -152,6 +152,10 @@ pub fn stop(dir: &Path) -> io::Result<()> {
 /// Mounts the export with `key` at `target`. Operations wait while the server is away, until
 /// [`abort`].
 ///
+/// All mounts of an export on a host must have the same `flags`, so that they share a superblock.
+/// The server delegates a file to the host as a whole, so a second superblock would see neither the
+/// locks nor the writes of the first.
+///
 /// # Errors
 /// If the server cannot be reached, or the mount is refused.
 pub fn mount(
@@ -168,12 +172,10 @@ pub fn mount(
     };
     let source = format!("{name}:/{key:032x}");
 
-    // - `nosharecache` gives the mount its own superblock, so that it can be aborted alone.
     // - `lookupcache=positive` finds a file that another node has just created.
     // - `timeo` ends the connection to a vanished server after 30 seconds instead of 180.
     let options = format!(
-        "vers=4.2,addr={server},port={PORT},proto={protocol},hard,timeo=100,nosharecache,\
-         lookupcache=positive"
+        "vers=4.2,addr={server},port={PORT},proto={protocol},hard,timeo=100,lookupcache=positive"
     );
 
     host.run(|| {
@@ -190,8 +192,56 @@ pub fn mount(
     })
 }
 
-/// Fails the operations that wait for the server of the mount at `target`. It stays mounted, and
-/// later ones wait again.
+/// Makes a mount read-only, but not its superblock. `flags` are the flags of [`mount`].
+///
+/// # Errors
+/// If nothing is mounted at `target`.
+pub fn make_read_only(target: &Path, flags: MsFlags) -> io::Result<()> {
+    let remount = MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
+    let flags = flags | remount | MsFlags::MS_NODEV | MsFlags::MS_RDONLY;
+    Ok(nix::mount::mount(
+        None::<&str>,
+        target,
+        None::<&str>,
+        flags,
+        None::<&str>,
+    )?)
+}
+
+/// Returns the major and minor number of the superblock that is mounted at `target`, if any. Does
+/// not wait for the server.
+///
+/// # Errors
+/// If statx(2) fails for another reason than a missing path.
+pub fn superblock(target: &Path) -> io::Result<Option<(u32, u32)>> {
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
+    match rustix::fs::statx(CWD, target, flags, StatxFlags::empty()) {
+        Ok(stat) if stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) => {
+            Ok(Some((stat.stx_dev_major, stat.stx_dev_minor)))
+        }
+        Ok(_) | Err(rustix::io::Errno::NOENT) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the address from which a host connects to a server. Sends no packet.
+///
+/// # Errors
+/// If the host has no route to the server.
+pub fn source_address(host: Host<'_>, server: IpAddr) -> io::Result<IpAddr> {
+    let unspecified = match server {
+        IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    };
+    host.run(|| {
+        let socket = UdpSocket::bind((unspecified, 0))?;
+        socket.connect((server, PORT))?;
+        Ok(socket.local_addr()?.ip())
+    })
+}
+
+/// Fails the operations that wait for the server, on all mounts with the [`superblock`] of
+/// `target`. They stay mounted, and later operations wait again.
 ///
 /// # Errors
 /// If `target` cannot be opened, or the kernel refuses a forced unmount.
@@ -365,7 +415,7 @@ fn export_entries(
 impl Host<'_> {
     /// Runs `work` on a new thread, which has the network namespace and the name of the host, and
     /// its own root directory.
-    fn run(self, work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    fn run<T: Send>(self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
         let enter_and_work = move || {
             if let Some(netns) = self.netns {
                 setns(File::open(netns)?, CloneFlags::CLONE_NEWNET)?;

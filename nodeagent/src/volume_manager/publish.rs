@@ -79,7 +79,7 @@ impl VolumeManager {
         self.select_driver(pod_volume.pod, &volume, &mut source);
         let published = self.set_up(pod_volume, source, Some(state)).await?;
 
-        // The node of a shared volume expands and measures it.
+        // A shared volume is expanded and measured for its server pod.
         if published.request.volume.driver != super::shared::DRIVER {
             self.refresh(pod_volume, &published, claim, &volume).await;
         }

@@ -8,8 +8,9 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::component::storage::unique_volume_name;
 use api_typed::app::snapshots::{SnapshotRequest, SnapshotState};
-use api_typed::local_volume::DRIVER;
+use api_typed::local_volume::{DRIVER, NODE_ATTRIBUTE};
 use api_typed::object::Object as _;
 use client::core::writes::PatchType;
 use client::params::Patch;
@@ -107,6 +108,8 @@ impl VolumeManager {
             return Ok(());
         };
 
+        let is_local_client = volume.driver == super::shared::DRIVER
+            && volume.attribute(NODE_ATTRIBUTE) == self.config.node_name;
         match next_step(&request, &claim, pod_volume.pod) {
             Step::Mount => return Ok(()),
             Step::Refuse => {
@@ -115,6 +118,13 @@ impl VolumeManager {
                 ));
             }
             Step::Take if volume.driver == DRIVER => {
+                self.take_snapshot(claim, request, volume, record).await?;
+            }
+            Step::Take if is_local_client => {
+                // The server pod must not mount or unmount the volume during the copy.
+                let _lock = self
+                    .lock_volume(unique_volume_name(DRIVER, &volume.handle))
+                    .await?;
                 self.take_snapshot(claim, request, volume, record).await?;
             }
             Step::Take => {

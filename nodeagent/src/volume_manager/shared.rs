@@ -1,7 +1,8 @@
-//! Client side of local volumes that another node serves: `docs/adr/077-shared-volumes.md`.
+//! Client side of shared local volumes: `docs/adr/077-shared-volumes.md`.
 //!
 //! Each pod has a mount of its own. Nothing but mounting and unmounting touches it, because its
-//! server may be away.
+//! server may be away. The mounts of one export on a node share a *superblock*: their cache, and
+//! their operations in flight.
 
 use std::fs;
 use std::io;
@@ -10,12 +11,12 @@ use std::time::Duration;
 
 use api_typed::local_volume::{self, node_of};
 use api_typed::object::Object as _;
-use api_typed::shared_volume::{Export, is_shared};
+use api_typed::shared_volume::{Export, is_local_client, is_shared};
 use futures::FutureExt as _;
 use hostfs::mounts::is_mount_point;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use nix::mount::MsFlags;
-use nodeagent_core::volume::mount_table::Phase;
+use nodeagent_core::volume::mount_table::{Phase, Record};
 use nodeagent_core::volume::spec::VolumeSpec;
 use nodeagent_core::volume::usage::VolumeUsage;
 use serde_json::json;
@@ -36,7 +37,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const ABORT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Driver of the volumes of other nodes.
+/// Driver of the local volumes that pods mount through NFS.
 pub(super) struct SharedVolumeDriver(pub(super) KubeletConfig);
 
 /// Returns the directory of the server that exports the volume at `target`.
@@ -44,12 +45,26 @@ pub(crate) fn server_dir(target: &Path) -> PathBuf {
     target.with_extension("nfs-server")
 }
 
-fn mount_export(config: &KubeletConfig, request: &Request) -> Result<(), DriverError> {
-    let Request { volume, target, .. } = request;
-    if is_mount_point(target)? {
-        return Ok(());
+/// Mounts the export unless it is mounted, and makes the mount read-only if the request says so.
+fn publish_export(config: &KubeletConfig, request: &Request) -> Result<(), DriverError> {
+    // Use only the generic flags. The other options are meant for ext4 on the volume's own node.
+    let (flags, _) = mount::parse_options(&request.volume.mount_options);
+    if !is_mount_point(&request.target)? {
+        mount_export(config, request, flags)?;
     }
 
+    if request.volume.read_only {
+        nfs::make_read_only(&request.target, flags)?;
+    }
+    Ok(())
+}
+
+fn mount_export(
+    config: &KubeletConfig,
+    request: &Request,
+    flags: MsFlags,
+) -> Result<(), DriverError> {
+    let Request { volume, target, .. } = request;
     let node = volume.attribute("node");
     let Some(export) = volume.attributes.get(EXPORT_ATTRIBUTE) else {
         return Err(DriverError::Failed(format!(
@@ -57,12 +72,6 @@ fn mount_export(config: &KubeletConfig, request: &Request) -> Result<(), DriverE
         )));
     };
     let export: Export = serde_json::from_str(export).map_err(io::Error::from)?;
-
-    // Use only the generic flags. The other options are meant for ext4 on the volume's own node.
-    let (mut flags, _) = mount::parse_options(&volume.mount_options);
-    if volume.read_only {
-        flags |= MsFlags::MS_RDONLY;
-    }
 
     fs::create_dir_all(target)?;
     let host = Host {
@@ -84,11 +93,28 @@ fn mount_export(config: &KubeletConfig, request: &Request) -> Result<(), DriverE
     })
 }
 
+/// Returns whether the mount at `target` has the same superblock as any of the `others`.
+async fn shares_superblock(target: &Path, others: Vec<PathBuf>) -> io::Result<bool> {
+    let target = target.to_owned();
+    let compare = move || -> io::Result<bool> {
+        let Some(superblock) = nfs::superblock(&target)? else {
+            return Ok(false);
+        };
+        for other in &others {
+            if nfs::superblock(other)? == Some(superblock) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    tokio::task::spawn_blocking(compare).await?
+}
+
 impl NodeDriver for SharedVolumeDriver {
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
         let config = self.0.clone();
         let owned = request.clone();
-        blocking(&request.target, move || mount_export(&config, &owned))
+        blocking(&request.target, move || publish_export(&config, &owned))
     }
 
     fn unpublish<'a>(&'a self, _handle: &'a str, target: &'a Path) -> DriverFuture<'a, ()> {
@@ -96,15 +122,15 @@ impl NodeDriver for SharedVolumeDriver {
         blocking(target, move || Ok(nfs::unmount(&path)?))
     }
 
-    /// Reports no usage, because the node that has the volume measures it.
+    /// Reports no usage, because the volume is measured for its server pod.
     fn usage<'a>(&'a self, _request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
         async { Ok(None) }.boxed()
     }
 }
 
 impl VolumeManager {
-    /// Gives a local volume to this driver if it is on another node. A pod keeps the driver that
-    /// has mounted it, also after a move.
+    /// Gives a local volume to this driver if the pod is a client of its export. A pod keeps the
+    /// driver that has mounted it, also after a move.
     pub(super) fn select_driver(
         &self,
         pod: &Pod,
@@ -124,11 +150,11 @@ impl VolumeManager {
                 && record.handle == spec.handle
                 && record.phase >= Phase::Staged
         });
-        let is_local = match mounted {
+        let is_direct = match mounted {
             Some(record) => record.driver == local_volume::DRIVER,
-            None => node == self.config.node_name,
+            None => node == self.config.node_name && !is_local_client(pod, volume),
         };
-        if is_local {
+        if is_direct {
             return;
         }
 
@@ -142,7 +168,29 @@ impl VolumeManager {
         }
     }
 
-    /// Returns the uids of the pods that have mounted a volume of another node, each with the path.
+    /// Returns whether a pod has asked for an export, and is not mounting it now.
+    pub(crate) fn awaits_export(&self, pod_uid: &str) -> bool {
+        self.state().table.records().any(|record| {
+            record.driver == DRIVER && record.pod_uid == pod_uid && record.phase == Phase::InUse
+        })
+    }
+
+    /// Returns whether a record is for an export that stays mounted for another pod.
+    pub(super) async fn export_stays_mounted(&self, record: &Record) -> io::Result<bool> {
+        if record.driver != DRIVER {
+            return Ok(false);
+        }
+
+        let mut others = Vec::new();
+        for (pod_uid, target) in self.shared_mounts() {
+            if pod_uid != record.pod_uid {
+                others.push(target);
+            }
+        }
+        shares_superblock(&self.dir.path().join(&record.paths.target), others).await
+    }
+
+    /// Returns the uids of the pods that may have mounted an export, each with the path.
     pub(crate) fn shared_mounts(&self) -> Vec<(String, PathBuf)> {
         let state = self.state();
         let records = state
@@ -161,7 +209,18 @@ impl VolumeManager {
 
     /// Fails all operations on the mount of a stopping pod if its server does not answer, until it
     /// is unmounted. Its processes could otherwise not even be killed.
-    pub(crate) async fn abort_if_unanswered(&self, target: PathBuf) {
+    ///
+    /// Does nothing if that would also fail the operations on any of the `wanted` mounts.
+    pub(crate) async fn abort_if_unanswered(&self, target: PathBuf, wanted: Vec<PathBuf>) {
+        match shares_superblock(&target, wanted).await {
+            Ok(false) => {}
+            Ok(true) => return,
+            Err(error) => {
+                tracing::warn!(?target, %error, "cannot inspect an NFS mount, will retry");
+                return;
+            }
+        }
+
         // The probe ends when the server answers, even with an error. `blocking` itself fails
         // while an earlier probe still waits, which is not an answer.
         let probe = async {

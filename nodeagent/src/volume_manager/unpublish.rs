@@ -67,7 +67,9 @@ impl VolumeManager {
 
         let root = self.dir.path();
         let target = &record.paths.target;
-        if record.phase >= Phase::Published {
+        // Only the last mount of an export is flushed. If the server is away, a flush must be
+        // aborted, which would also fail the writes of the other pods.
+        if record.phase >= Phase::Published && !self.export_stays_mounted(&record).await? {
             let driver = self.driver(&record.driver).await?;
             with_timeout(driver.unpublish(&record.handle, &root.join(target))).await?;
             self.record_undone_step(|table| table.set_phase(target, Phase::Staged));

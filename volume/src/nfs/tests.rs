@@ -100,6 +100,28 @@ fn export_is_for_clients_with_its_key_and_a_dead_server_hangs_nothing() {
     );
     assert!(started.elapsed() < Duration::from_secs(60));
 
+    step("a read-only mount shares the superblock and its locks");
+    assert_eq!(source_address(client, address).unwrap(), allowed);
+    let reader = folder.path().join("reader");
+    fs::create_dir(&reader).unwrap();
+    assert_eq!(superblock(&reader).unwrap(), None);
+    mount(client, address, KEY, &reader, MsFlags::empty()).unwrap();
+    make_read_only(&reader, MsFlags::empty()).unwrap();
+    assert_eq!(superblock(&reader).unwrap(), superblock(&target).unwrap());
+    assert_eq!(
+        File::create(reader.join("other")).unwrap_err().kind(),
+        ErrorKind::ReadOnlyFilesystem
+    );
+    file.lock().unwrap();
+    assert!(
+        File::open(reader.join("file"))
+            .unwrap()
+            .try_lock_shared()
+            .is_err()
+    );
+    file.unlock().unwrap();
+    mounts::unmount(&reader).unwrap();
+
     step("the key can be neither left out nor listed");
     serve_to(allowed);
     let root = folder.path().join("root");
