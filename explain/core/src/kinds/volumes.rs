@@ -34,6 +34,8 @@ pub(super) const RECENT: SignedDuration = SignedDuration::from_secs(660);
 const CLAIM_CREATION: SignedDuration = SignedDuration::from_secs(30);
 /// Number of failures after which a mount is not expected to succeed by itself.
 const MOUNT_ATTEMPTS: i32 = 3;
+/// Replaces [`MOUNT_ATTEMPTS`] for a shared volume, whose server starts after its first client.
+const NFS_MOUNT_ATTEMPTS: i32 = 15;
 
 /// Pods of a namespace, by the names of their claims.
 struct Users(Result<BTreeMap<String, Vec<Arc<Pod>>>, Unreadable>);
@@ -335,6 +337,7 @@ fn mount_failure(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
         .and_then(|series| series.count)
         .or(event.count)
         .unwrap_or(1);
+    let awaits_nfs_server = cause.contains("exports the volume") || cause.contains(" with NFS: ");
     if volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.projected.is_some()
@@ -342,6 +345,7 @@ fn mount_failure(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
         || cause.starts_with("volume is not attached yet")
         || cause.contains("is not bound")
         || (volume.host_path.is_none() && attempts < MOUNT_ATTEMPTS)
+        || (awaits_nfs_server && attempts < NFS_MOUNT_ATTEMPTS)
     {
         return None;
     }
