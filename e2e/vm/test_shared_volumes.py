@@ -49,8 +49,8 @@ def test_shared_volumes(guest: Guest) -> None:
     remote("sh", "-c", "echo three >/data/later")
     assert local("cat", "/data/later").output == "three"
 
-    # Without a pod on another node, the server stops.
-    guest.orlop("delete", "pod", "remote", "--timeout=10m")
+    # Without a pod that has the claim, the server stops.
+    guest.orlop("delete", "pod", "local", "remote", "--timeout=10m")
     assert guest.retry("! grep '^nfsd ' /proc/mounts", 600, check=False).ok
 
 
