@@ -1,12 +1,14 @@
 """Two equal databases on one node get the full load in turns. Only one database has a replica.
 
-The test compares 3 pairs of runs, or ORLOP_TRIAL_PGBENCH_ROUNDS.
+A round has three runs: without a replica, with a replica, and during a full check of both copies.
+The test has 3 rounds, or ORLOP_TRIAL_PGBENCH_ROUNDS.
 """
 
 import os
 import re
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,6 +16,7 @@ import pytest
 
 from lab.hosts import Host, Labs
 from lab.installation import install
+from lab.waiting import wait_until
 from trials.replicas.claims import REPLICATED
 from trials.replicas.postgres import NODE_PORT, Postgres, load_postgres_image, needs_postgres
 
@@ -21,6 +24,8 @@ pytestmark = [pytest.mark.timed, needs_postgres]
 
 ROUNDS = int(os.environ.get("ORLOP_TRIAL_PGBENCH_ROUNDS", "3"))
 PGBENCH_FLAGS = ["--no-vacuum", "--skip-some-updates", "--client=4", "--time=9", "--log"]
+# Further data in the replicated volume, so that a check spends its time reading.
+BALLAST_MIB = 300
 
 
 class Measurement(NamedTuple):
@@ -40,30 +45,58 @@ def measure(database: Postgres, entry: Host) -> Measurement:
     return Measurement(int(rate), microseconds / 1e6)
 
 
+def measure_during_checks(database: Postgres, entry: Host) -> Measurement:
+    """Measures while one check follows the other. No check may take a write for damage."""
+    claim = database.claim
+    with ThreadPoolExecutor() as executor:
+        measurement = executor.submit(measure, database, entry)
+        while not measurement.done():
+            claim.namespace.orlop("volume", "check", claim.name)
+
+    assert claim.events("VolumeRepaired") == []
+    return measurement.result()
+
+
 @pytest.mark.timeout(1800 + 60 * ROUNDS)
 def test_pgbench(labs: Labs) -> None:
-    """With a replica, pgbench keeps 0.9 of its rate, and no transaction takes more than 1 s."""
+    """pgbench keeps 0.9 of its rate with a replica, and 0.8 during a check. It never stalls."""
     # The hosts have no disks of their own, because a second loop device would distort the rates.
     server, primary, other = labs.lan().hosts
     namespace = install([server], [server, primary, other]).create_namespace()
     load_postgres_image([primary])
     plain = Postgres(namespace, primary, {}, "plain", NODE_PORT + 1)
     replicated = Postgres(namespace, primary, REPLICATED)
+    replicated.workload.write("ballast", BALLAST_MIB)
+    written = time.monotonic()
     replicated.claim.wait_until_protected()
 
-    runs: dict[Postgres, list[Measurement]] = {plain: [], replicated: []}
-    order = [replicated, plain]
-    for _ in range(ROUNDS):
-        for database in order:
-            runs[database].append(measure(database, primary))
-            if database is replicated:
-                # A replica that falls behind would cost less than a replica that works.
-                assert database.claim.status().get("state") == "current"
-                # The last copy must not slow the other database down.
-                time.sleep(3)
-        order.reverse()
+    def has_ballast() -> bool:
+        age = time.monotonic() - written
+        lag = replicated.claim.status().get("lagSeconds")
+        return lag is not None and lag + 1 < age
 
-    ratio = sum(run.rate for run in runs[replicated]) / sum(run.rate for run in runs[plain])
-    print(f"with a replica: {runs[replicated]}; without: {runs[plain]}; ratio: {ratio:.2f}")
-    assert ratio >= 0.9
-    assert max(run.longest_seconds for run in runs[replicated]) <= 1
+    wait_until(has_ballast, "the replica has the ballast", 120, interval=2)
+
+    runs: dict[str, list[Measurement]] = {"replicated": [], "plain": [], "checked": []}
+    order = list(runs)
+    for _ in range(ROUNDS):
+        for name in order:
+            if name == "plain":
+                runs[name].append(measure(plain, primary))
+                continue
+
+            method = measure_during_checks if name == "checked" else measure
+            runs[name].append(method(replicated, primary))
+            # A replica that falls behind would cost less than a replica that works.
+            assert replicated.claim.status().get("state") == "current"
+            # The last copy must not slow the next run down.
+            time.sleep(3)
+        order = [*order[1:], order[0]]
+
+    totals = {name: sum(run.rate for run in runs[name]) for name in runs}
+    ratios = {name: totals[name] / totals["plain"] for name in runs}
+    for name in runs:
+        print(f"{name}: ratio {ratios[name]:.2f} of {runs[name]}")
+    assert ratios["replicated"] >= 0.9
+    assert ratios["checked"] >= 0.8
+    assert max(run.longest_seconds for run in runs["replicated"] + runs["checked"]) <= 1
