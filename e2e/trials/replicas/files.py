@@ -49,7 +49,7 @@ class ReplicaFile:
 
     def row(self) -> str:
         """Returns the content of the file `row`. Empty if that file is missing or unreadable."""
-        with self._recovered_copy() as copy:
+        with recovered_copy(self._path()) as copy:
             # Pods see the directory /data of a thin volume.
             return run("debugfs", "-R", "cat /data/row", copy, check=False).stdout.strip()
 
@@ -59,22 +59,29 @@ class ReplicaFile:
 
     def assert_consistent(self) -> None:
         """Asserts that e2fsck finds no damage. The replica must not change meanwhile."""
-        with self._recovered_copy() as copy:
-            result = run("e2fsck", "-fn", copy, check=False)
+        with recovered_copy(self._path()) as copy:
+            assert_file_system_consistent(copy)
 
-        harmless = re.compile("|".join(HARMLESS_LINES))
-        assert "Pass 5" in result.stdout, result
-        assert [line for line in result.stdout.splitlines() if not harmless.search(line)] == []
+    def _path(self) -> Path:
+        return volume_directory(self.host) / f"replicas/{self._volume}.ext4"
 
-    @contextlib.contextmanager
-    def _recovered_copy(self) -> Iterator[Path]:
-        """Yields a copy of the replica, after the replay of its journal."""
-        replica = volume_directory(self.host) / f"replicas/{self._volume}.ext4"
-        with tempfile.TemporaryDirectory() as folder:
-            copy = Path(folder, "copy.ext4")
-            run("cp", "--sparse=always", replica, copy)
-            run("e2fsck", "-p", "-E", "journal_only", copy, check=False)
-            yield copy
+
+@contextlib.contextmanager
+def recovered_copy(image: Path) -> Iterator[Path]:
+    """Yields a copy of a volume's file in a temporary folder, after the replay of its journal."""
+    with tempfile.TemporaryDirectory() as folder:
+        copy = Path(folder, "copy.ext4")
+        run("cp", "--sparse=always", image, copy)
+        run("e2fsck", "-p", "-E", "journal_only", copy, check=False)
+        yield copy
+
+
+def assert_file_system_consistent(image: Path) -> None:
+    """Asserts that e2fsck finds no damage in a `recovered_copy`."""
+    result = run("e2fsck", "-fn", image, check=False)
+    harmless = re.compile("|".join(HARMLESS_LINES))
+    assert "Pass 5" in result.stdout, result
+    assert [line for line in result.stdout.splitlines() if not harmless.search(line)] == []
 
 
 def files_of_volume(cluster: LocalCluster, volume: str) -> list[Path]:

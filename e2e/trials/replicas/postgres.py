@@ -5,6 +5,7 @@ import itertools
 import re
 import threading
 import time
+import zlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
@@ -18,10 +19,11 @@ from lab.commands import Process, Program, run
 from lab.hosts import Host
 from lab.needs import program
 from lab.waiting import scaled, wait_until
+from trials.replicas.files import assert_file_system_consistent, recovered_copy
 from trials.replicas.postgres_client import Connection
 from trials.replicas.workloads import deployment_with_claims, start_on
 
-needs_postgres = pytest.mark.needs("initdb", "pgbench", "pg_basebackup", "ldd")
+needs_postgres = pytest.mark.needs("initdb", "pgbench", "pg_basebackup", "pg_checksums", "ldd")
 
 IMAGE = "postgres:1"
 NODE_PORT = 30432
@@ -79,6 +81,19 @@ def load_postgres_image(hosts: Sequence[Host]) -> None:
         host.load_image(image)
 
 
+def inspect_stopped_database(image: Path) -> dict[Path, int]:
+    """Asserts that a volume's file system and pages are intact. Returns a checksum of each file."""
+    with recovered_copy(image) as copy:
+        assert_file_system_consistent(copy)
+        run("debugfs", "-R", f"rdump /data/pg {copy.parent}", copy)
+
+        data = copy.parent / "pg"
+        pages = run("pg_checksums", "--check", data, check=False)
+        assert pages.ok, pages
+        files = [path for path in data.rglob("*") if path.is_file()]
+        return {path.relative_to(data): zlib.crc32(path.read_bytes()) for path in files}
+
+
 class Postgres:
     """A running database with the tables of pgbench. It starts on `host`.
 
@@ -108,7 +123,7 @@ class Postgres:
         self.workload = start_on(namespace, host.name, name, claim, server, service)
         self.claim = self.workload.claim
 
-        wait_until(lambda: self._answers(host), "PostgreSQL answers", 120, details=self.log)
+        wait_until(lambda: self.answers(host), "PostgreSQL answers", 120, details=self.log)
         self.query(host, "create table commits (number bigint primary key)")
         self.client(host, "pgbench")("--initialize", "--quiet")
 
@@ -143,9 +158,9 @@ class Postgres:
         (balances,) = self.query(entry, BALANCES)
         assert len(set(balances)) == 1
 
-    def _answers(self, entry: Host) -> bool:
+    def answers(self, entry: Host) -> bool:
         try:
-            self.query(entry, "select 1")
+            Connection(entry.address, self.port, scaled(3)).close()
         except OSError:
             return False
         return True
