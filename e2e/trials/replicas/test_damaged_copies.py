@@ -228,3 +228,20 @@ def test_earlier_state(lab: Lab) -> None:
     cluster.orlop(*command, "--yes")
     assert workload.shell("cat /data/row") == ROW
     workload.namespace.orlop("volume", "check", "data")
+
+
+@needs_e2fsprogs
+def test_clean_reboot(lab: Lab) -> None:
+    """A clean reboot needs no resynchronization, so a check can still repair the primary."""
+    primary, primary_file, replica = start_on_hosts(lab)
+    workload = Workload(replica.claim.namespace)
+    damage_row(primary_file)
+
+    primary.shut_down()
+    primary.power_on()
+    primary.start_again()
+    workload.wait_for_pod(primary.name)
+
+    assert "repaired" in workload.namespace.orlop("volume", "check", "data").output
+    assert workload.shell("cat /data/row") == ROW
+    assert replica.row() == ROW
