@@ -144,6 +144,11 @@ impl Volume {
             }
         });
 
+        if self.source.take_abandoned_check() {
+            let message = "The verification of the promoted replica was interrupted, and cannot \
+                           continue. Check the data of the application before you delete a kept file";
+            events::warning(node, &self.file.id().name, "VolumeUnverified", message);
+        }
         self.checker.start_promoted_check(node);
         self.checker.observe_inherited_damage(node);
     }

@@ -86,6 +86,14 @@ impl From<Refusal> for io::Error {
 // === impl Guard ===
 
 impl Guard {
+    /// Forgets what is known about a file that is no longer the primary.
+    pub fn reset(&self) {
+        self.has_failed_mount.store(false, Ordering::Relaxed);
+        self.is_cut_accepted.store(false, Ordering::Relaxed);
+        self.is_check_accepted.store(false, Ordering::Relaxed);
+        *self.refusal.lock() = None;
+    }
+
     /// Records the result of a mount. The first failure asks for a check, which may repair it.
     pub fn record_mount(&self, has_failed: bool) {
         let had_failed = self.has_failed_mount.swap(has_failed, Ordering::Relaxed);

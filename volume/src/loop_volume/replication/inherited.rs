@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -17,19 +17,23 @@ use tracing::{debug, warn};
 use super::checksums::{self, Blocks, Checksum, WINDOW, ZEROS};
 use super::replica::CHECKSUMS;
 use super::{Files, Source};
-use crate::loop_volume::changes::{BLOCK, Reader};
+use crate::loop_volume::changes::{BLOCK, Gap, Reader};
 use crate::loop_volume::extents;
 
 /// Extension of the file with the checksums at the time of the promotion.
 pub(super) const INHERITED: &str = "inherited";
 /// Extension of the file with the [`Damage`].
 const DAMAGE: &str = "damage";
+/// Extension of an empty file that exists until the verification has ended.
+const UNVERIFIED: &str = "unverified";
 /// Maximum number of damaged blocks that are remembered.
 const MAX_DAMAGED_BLOCKS: usize = 16_384;
 
 /// Progress and result of the verification.
 #[derive(Default)]
 pub(super) struct Inherited {
+    /// Whether the file [`UNVERIFIED`] exists.
+    is_unverified: AtomicBool,
     next_offset: AtomicU64,
     damage: Mutex<Damage>,
 }
@@ -44,7 +48,10 @@ struct Damage {
 
 impl Inherited {
     pub fn load(files: &Files) -> Self {
-        let inherited = Self::default();
+        let inherited = Self {
+            is_unverified: AtomicBool::new(files.path(UNVERIFIED).exists()),
+            ..Self::default()
+        };
         match files.read(DAMAGE) {
             Ok(Some(damage)) => *inherited.damage.lock() = damage,
             Ok(None) => {}
@@ -59,6 +66,28 @@ impl Source {
     /// to the volume is not recorded.
     pub fn needs_promoted_check(&self) -> bool {
         self.changes.has_history()
+    }
+
+    /// Returns `true` once if the work of [`Source::check_promoted`] was abandoned.
+    pub fn take_abandoned_check(&self) -> bool {
+        // The flag is read on both sides, because a verification can begin or end meanwhile.
+        let is_unverified = || self.inherited.is_unverified.load(Ordering::SeqCst);
+        if !is_unverified() {
+            return false;
+        }
+        if self.needs_promoted_check() || !is_unverified() {
+            return false;
+        }
+
+        if let Err(error) = self.end_verification() {
+            debug!(%error, "cannot save the end of a verification; a restart reports it again");
+        }
+        self.changes.gap() != Some(Gap::Replaced)
+    }
+
+    fn end_verification(&self) -> io::Result<()> {
+        self.inherited.is_unverified.store(false, Ordering::SeqCst);
+        self.files.remove(UNVERIFIED)
     }
 
     /// Verifies the next blocks of a promoted replica. Returns the number of bytes that it read, or
@@ -76,6 +105,7 @@ impl Source {
         let start = self.inherited.next_offset.load(Ordering::Relaxed);
         let window = start..(start + WINDOW).min(metadata.len().next_multiple_of(BLOCK));
         if window.is_empty() {
+            self.end_verification()?;
             self.changes.end_history();
             return Ok(None);
         }
@@ -160,9 +190,13 @@ impl Source {
     pub(super) fn inherit_checksums(&self) {
         let inherited = self
             .forget_inherited()
-            .and_then(|()| fs::rename(self.files.path(CHECKSUMS), self.files.path(INHERITED)));
+            .and_then(|()| fs::rename(self.files.path(CHECKSUMS), self.files.path(INHERITED)))
+            .and_then(|()| fs::write(self.files.path(UNVERIFIED), ""));
         match inherited {
-            Ok(()) => self.changes.start_history(),
+            Ok(()) => {
+                self.changes.start_history();
+                self.inherited.is_unverified.store(true, Ordering::SeqCst);
+            }
             Err(error) => debug!(%error, "the promoted replica has no checksums; not verifying it"),
         }
     }
@@ -170,6 +204,7 @@ impl Source {
     pub(super) fn forget_inherited(&self) -> io::Result<()> {
         self.inherited.next_offset.store(0, Ordering::Relaxed);
         *self.inherited.damage.lock() = Damage::default();
+        self.end_verification()?;
         self.files.remove(INHERITED)?;
         self.files.remove(DAMAGE)
     }

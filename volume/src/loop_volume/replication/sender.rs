@@ -79,7 +79,6 @@ pub fn send_cut(
     let mut members = Vec::new();
     for (source, progress) in group.iter().zip(&mut locked) {
         source.adopt_successor(peer, progress)?;
-        source.adopt_successor(peer, progress)?;
         members.push(Member::open(source, progress)?);
     }
 

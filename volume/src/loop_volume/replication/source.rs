@@ -320,8 +320,7 @@ impl Source {
         *progress = Progress::default();
         self.changes.reset();
         self.uncompared_bytes.store(0, Ordering::Relaxed);
-        self.guard.is_cut_accepted.store(false, Ordering::Relaxed);
-        self.guard.is_check_accepted.store(false, Ordering::Relaxed);
+        self.guard.reset();
         self.forget_inherited()?;
         self.files.remove(SAVED)?;
         self.files.remove(NUMBER)

@@ -381,10 +381,22 @@ fn promoted_damage_is_reported_and_repaired_from_the_previous_primary() {
     b.sources[0].save().unwrap();
     b.restart();
     assert_eq!(b.sources[0].inherited_damage_bytes(), BLOCK);
+    assert!(!b.sources[0].take_abandoned_check());
 
     assert_eq!(full_check(&b, &a), [1, 1, 0, 0]);
     assert_eq!(b.sources[0].inherited_damage_bytes(), 0);
     assert!(read_file(&b) == content);
+}
+
+#[test]
+#[ignore = "needs root, loop devices, tracefs"]
+fn crash_before_a_promoted_replica_is_verified_is_reported_once() {
+    let [_primary, mut b] = block_pair();
+    b.replicas[0].promote(&b.sources[0]).unwrap();
+    for is_reported in [false, true, false] {
+        assert_eq!(b.sources[0].take_abandoned_check(), is_reported);
+        b.restart();
+    }
 }
 
 #[test]
