@@ -19,9 +19,9 @@ from pathlib import Path
 
 import pytest
 
-from lab import damage, faults
+from lab import damage, faults, sandbox
 from lab.api import Object
-from lab.commands import CommandError, Result
+from lab.commands import CommandError, Result, run
 from lab.hosts import Host, Lab
 from lab.installation import install, wait_until_lost, wait_until_ready
 from lab.waiting import eventually, poll, wait_until
@@ -48,10 +48,12 @@ ARCHIVE_ROWS = 5000
 # Longer than the interval between two copies.
 DELAY_SECONDS = 4
 
+# Findings about damage that Orlop cannot repair.
+UNREPAIRED = {"ReplicaDamaged", "ReplicaResyncStopped", "VolumeUnusable", "VolumeFileMissing"}
 # Findings whose advice a user follows without looking at the application.
-URGENT = {"ReplicaDamaged", "ReplicaResyncStopped", "VolumeUnusable", "VolumeFileMissing"}
+URGENT = UNREPAIRED | {"VolumeUnavailable", "TakeoverStuck"}
 # Findings and events that tell a user about damage.
-REPORTS = URGENT | {"ReplicaRepaired", "ReplicaMismatch", "VolumeDamaged", "VolumeRepaired"}
+REPORTS = UNREPAIRED | {"ReplicaRepaired", "ReplicaMismatch", "VolumeDamaged", "VolumeRepaired"}
 
 
 @pytest.mark.parametrize("plan", PLANS, ids=str)
@@ -82,6 +84,19 @@ def test_random_damage(lab: Lab, plan: Plan) -> None:
     print(f"{plan!r}: reported {sorted(reports)}; advised {advice}; {trial.elapsed():.0f} s")
 
 
+def provide_image(hosts: list[Host]) -> None:
+    """Gives nodes the image. Copying the image store of an earlier round is much quicker."""
+    for host in hosts:
+        store = host.path(host.agent_dir / "images")
+        saved = sandbox.directory() / f"postgres-images-of-{host.name}"
+        if saved.exists():
+            run("cp", "--archive", "--update", "--no-target-directory", saved, store)
+            run("sync", "--file-system", store)
+        else:
+            load_postgres_image([host])
+            run("cp", "--archive", store, saved)
+
+
 class Round:
     """A database with a current replica, and what the test knows about its content."""
 
@@ -107,7 +122,7 @@ class Round:
         nodes = lab.hosts if plan.has_third_node else [self.primary, self.replica]
         self.cluster = install([server], nodes)
         self.note("the cluster runs")
-        load_postgres_image(nodes)
+        provide_image(nodes)
         self.note("the nodes have the image")
         if plan.has_third_node:
             cordon(self.cluster, server.name)
@@ -141,9 +156,10 @@ class Round:
                 self._read_lag()
 
             match self.plan.event:
-                case "reboot":
+                # A host whose disk fails cannot shut down in an orderly way.
+                case "reboot" if not self.is_disk_failing:
                     self.victim.shut_down()
-                case "crash":
+                case "reboot" | "crash":
                     self.victim.power_off()
                 case "drain":
                     # Orlop may refuse a drain or a failover, but the command must end.
@@ -248,13 +264,12 @@ class Round:
         return REPORTS & {report["reason"] for report in [*self.findings(), *events]}
 
     def follow_advice(self) -> str:
-        """Runs the first command that `orlop why` advises, as it is printed, and returns it."""
+        """Runs the first volume command that `orlop why` advises, as printed, and returns it."""
         fixes = [fix for finding in self.findings() for fix in finding.get("fixes", [])]
-        commands = [fix["command"] for fix in fixes if fix["command"]]
+        commands = [fix["command"] for fix in fixes if fix["command"].startswith("orlop volume ")]
         assert commands, "no command is advised"
 
-        program, *arguments = shlex.split(commands[0])
-        assert program == "orlop"
+        _, *arguments = shlex.split(commands[0])
         assert self.orlop(*arguments).ok
         self.is_loss_accepted = True
         return commands[0]
