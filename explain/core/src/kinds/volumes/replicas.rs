@@ -8,7 +8,7 @@ use api_typed::local_volume::RESTORED_FROM;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::observation::ReplicaProgress;
-use api_typed::protection::{Copies, Exposure};
+use api_typed::protection::{Copies, Exposure, claim_arguments};
 use api_typed::reboot::is_cordoned;
 use api_typed::replication::{
     Fence, File, LEASE, MAX_LAG, MOVE_REQUEST, MoveRequest, Obstacle, Problem, Reason, Record,
@@ -467,8 +467,13 @@ impl Replicated {
             return None;
         };
         let fix = Fix::guess(
-            "check whether the application misses these writes; if not, delete the file",
-        );
+            "check whether the application misses these writes, and whether the present data is \
+             damaged; if not, delete the file",
+        )
+        .command(format!(
+            "orlop volume check {}",
+            claim_arguments(&self.volume)
+        ));
         Some(Finding::broken("ReplicaDiverged", id, message).fix(fix))
     }
 
