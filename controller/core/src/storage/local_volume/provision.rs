@@ -124,9 +124,11 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
         ),
         Some(Ok(())) => {
             let mut message = format!("Successfully provisioned volume {name}");
-            if storage::claim_access_modes(claim)
-                .iter()
-                .any(|mode| mode.ends_with("Many"))
+            let is_served = requests_shared(claim) && has_nfs(node);
+            if !is_served
+                && storage::claim_access_modes(claim)
+                    .iter()
+                    .any(|mode| mode.ends_with("Many"))
             {
                 message = format!(
                     "{message}; it is local, so all its pods run on node {}",
