@@ -115,6 +115,10 @@ def switch_over(guest: Guest) -> list[str]:
         faults.append("a pod could not write while it stopped")
     if (nodes := writer_nodes(guest)) != WRITERS:
         faults.append(f"the pods have left their preferred nodes: {nodes}")
+
+    scheduled = guest.orlop("get", "events", "--field-selector=reason=Scheduled", "-o", "name")
+    if (count := len(scheduled.stdout.split())) > 3 * len(WRITERS):
+        faults.append(f"{count} pods were scheduled, so replacements were deleted in a loop")
     return faults
 
 
