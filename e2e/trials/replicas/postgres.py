@@ -1,8 +1,11 @@
 """PostgreSQL in a pod, from the files of Debian's package postgresql (15 or later)."""
 
 import contextlib
+import functools
 import itertools
 import re
+import shutil
+import tempfile
 import threading
 import time
 import zlib
@@ -23,7 +26,9 @@ from trials.replicas.files import assert_file_system_consistent, recovered_copy
 from trials.replicas.postgres_client import Connection
 from trials.replicas.workloads import deployment_with_claims, start_on
 
-needs_postgres = pytest.mark.needs("initdb", "pgbench", "pg_basebackup", "pg_checksums", "ldd")
+needs_postgres = pytest.mark.needs(
+    "initdb", "pgbench", "pg_basebackup", "pg_checksums", "ldd", "setpriv"
+)
 
 IMAGE = "postgres:1"
 NODE_PORT = 30432
@@ -31,12 +36,18 @@ SERVER_SCRIPT = r"""
 set -e
 if [ ! -d $PGDATA ]; then
     rm -rf $PGDATA.new
-    initdb -D $PGDATA.new -U postgres --data-checksums --no-locale --wal-segsize 4
-    printf 'host all all all trust\nhost replication all all trust\n' >$PGDATA.new/pg_hba.conf
+    cp -a /empty-database $PGDATA.new
+    sync -f $PGDATA.new
     mv $PGDATA.new $PGDATA
 fi
-exec postgres -h '*' -k /tmp -c cluster_name=$NODE -c jit=off \
+exec postgres -h '*' -k /tmp -c cluster_name=$NODE -c jit=off -c recovery_init_sync_method=syncfs \
     -c shared_buffers=32MB -c min_wal_size=16MB -c max_wal_size=96MB
+"""
+# The templates are two thirds of an empty database.
+DROP_TEMPLATES = """
+update pg_database set datistemplate = false
+drop database template0
+drop database template1
 """
 # Each transaction of pgbench adds the same amount to all four sums.
 BALANCES = """
@@ -62,13 +73,12 @@ class Commit(NamedTuple):
 def load_postgres_image(hosts: Sequence[Host]) -> None:
     """Makes an image of the installed server and its libraries, and loads it on these hosts."""
     home = program("initdb").resolve().parents[1]
-    names = ("bin/postgres", "bin/initdb", "lib/plpgsql.so", "lib/dict_snowball.so")
+    names = ("bin/postgres", "lib/plpgsql.so")
     binaries = [home / name for name in names]
     libraries = map(Path, re.findall(r"(/\S+) \(0x", run("ldd", *binaries).stdout))
 
     files = {*binaries, *libraries, Path("/usr/share/zoneinfo/UTC")}
-    for pattern in ("*.*", "extension/plpgsql*", "timezonesets/Default", "tsearch_data/*.stop"):
-        files.update(Path("/usr/share/postgresql", home.name).glob(pattern))
+    files.add(Path("/usr/share/postgresql", home.name, "timezonesets/Default"))
 
     directories = {parent for path in files for parent in path.parents} - {Path("/")}
     layer = images.layer(
@@ -76,9 +86,31 @@ def load_postgres_image(hosts: Sequence[Host]) -> None:
         *(images.file(str(path).lstrip("/"), path.read_bytes(), 0o755) for path in sorted(files)),
     )
     variables = [f"PATH=/bin:{home}/bin", "TZ=UTC"]
-    image = images.busybox(IMAGE, layer, Env=variables, User="1000", StopSignal="SIGINT")
+    image = images.busybox(
+        IMAGE, layer, _empty_database(home), Env=variables, User="1000", StopSignal="SIGINT"
+    )
     for host in hosts:
         host.load_image(image)
+
+
+@functools.cache
+def _empty_database(home: Path) -> bytes:
+    """Returns a layer with /empty-database. In a pod on a busy machine, initdb takes minutes."""
+    with tempfile.TemporaryDirectory() as folder:
+        root = Path(folder)
+        data = root / "empty-database"
+        shutil.chown(root, "nobody")
+        as_nobody = run.bind("setpriv", "--reuid=nobody", env={"TZ": "UTC"}, cwd=root)
+        flags = ["--data-checksums", "--no-locale", "--no-sync", "--wal-segsize=4"]
+        as_nobody(home / "bin/initdb", "-D", data, "-U", "postgres", *flags)
+        as_nobody(
+            home / "bin/postgres", "--single", "-F", "-D", data, "postgres", stdin=DROP_TEMPLATES
+        )
+        (data / "pg_hba.conf").write_text("host all,replication all all trust\n")
+
+        run("chown", "-R", "1000:1000", data)
+        paths = [path.relative_to(root) for path in root.rglob("*")]
+        return images.layer_from_disk(root, paths, preserve=True)
 
 
 def inspect_stopped_database(image: Path) -> dict[Path, int]:
