@@ -47,3 +47,14 @@ class Plan:
         if self.damage == "errors":
             return self.event in ("drain", "failover")
         return self.damage in ("truncation", "deletion") or self.target == "archive"
+
+    @property
+    def must_be_repaired(self) -> bool:
+        """Whether Orlop can tell the damage from a write, and must repair it without any loss."""
+        if self.event == "failover":
+            return False
+        if self.copy == "replica":
+            return True
+        return (
+            self.damage in ("bit", "zeros") and self.target == "archive" and self.event != "crash"
+        )

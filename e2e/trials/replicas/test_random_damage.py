@@ -13,6 +13,7 @@ import hashlib
 import os
 import random
 import shlex
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -71,6 +72,7 @@ def test_random_damage(lab: Lab, plan: Plan) -> None:
         advice = None
         if defect := trial.find_defect():
             trial.note(f"the database needs help: {defect}")
+            assert not plan.must_be_repaired, defect
             assert reports or not check.ok, f"nothing is reported, but {defect}"
             advice = trial.follow_advice()
             trial.assert_database_intact()
@@ -81,7 +83,9 @@ def test_random_damage(lab: Lab, plan: Plan) -> None:
             assert trial.orlop("volume", "check", "data").ok
         assert trial.urgent_findings() == []
 
-    print(f"{plan!r}: reported {sorted(reports)}; advised {advice}; {trial.elapsed():.0f} s")
+    # The workers of `-n` pass on only their standard error.
+    outcome = f"reported {sorted(reports)}; advised {advice}; {trial.elapsed():.0f} s"
+    print(f"{plan!r}: {outcome}", file=sys.stderr)
 
 
 def provide_image(hosts: list[Host]) -> None:
