@@ -121,6 +121,11 @@ impl Checker {
     ) -> io::Result<bool> {
         // Both copies can have the damage of a promoted replica, so comparing them is not enough.
         if self.source.needs_promoted_check() {
+            // These steps count as urgent, so nothing would limit the rate of a scheduled check.
+            // Such a check waits for the thread of `start_promoted_check`.
+            if due.priority == Priority::Scheduled {
+                return Ok(false);
+            }
             self.step_promoted_check(node)?;
             return Ok(true);
         }
