@@ -191,7 +191,10 @@ impl Check {
             suspects.retain(|Suspect { offset, .. }| {
                 !source.changes.contains(*offset) && !step.progress.sent.contains(*offset)
             });
-            suspects.is_empty()
+            // A punched block is sent in either case, so it need not wait for an idle device.
+            suspects
+                .iter()
+                .all(|suspect| punched.contains(&suspect.offset))
         })?;
         if !is_settled || source.changes.is_incomplete() {
             return Ok(CheckStep::NeedsCut);
