@@ -254,12 +254,14 @@ impl<'a> Group<'a> {
     /// Returns the pods that would have to run together on `node`.
     fn following_pods(&self, nodes: &Nodes, node: &str) -> Vec<&'a Pod> {
         // With NFS, the clients of shared volumes can run on any node. Their server is not
-        // scheduled.
+        // scheduled. A pod with a user namespace cannot be a client.
         let is_served = nodes.get(node).is_some_and(has_nfs);
         let is_tied_to_volume = |pod: &Pod| {
+            let host_users = pod.spec.as_ref().and_then(|spec| spec.host_users);
+            let is_client = is_served && host_users != Some(false);
             self.volumes
                 .iter()
-                .filter(|volume| !(is_served && is_shared(volume.object)))
+                .filter(|volume| !(is_client && is_shared(volume.object)))
                 .any(|volume| volume.pods.iter().any(|user| std::ptr::eq(*user, pod)))
         };
         let mut pods = self.pods();

@@ -1,6 +1,7 @@
 //! Where a replica goes, and how its successor replaces it.
 
 use api_typed::annotations::SAME_NODE_AS;
+use api_typed::shared_volume::{CLIENT_LABEL, SERVER_LABEL};
 use api_typed::volume_integrity::CHECK_REQUEST;
 
 use super::*;
@@ -86,6 +87,26 @@ fn verdict_follows_the_rules_of_the_scheduler() {
         assert_eq!(why.is_empty(), expected.is_empty(), "{why}");
         remove_pod(&mut fixture, "neighbour");
         assert_eq!(misfit(&fixture, "v"), "");
+    }
+}
+
+#[test]
+fn only_a_pod_that_cannot_use_nfs_must_follow_a_shared_volume() {
+    for host_users in [true, false] {
+        let mut fixture = Fixture::new(&["v"]);
+        let labels = json!({CLIENT_LABEL: "true", SERVER_LABEL: "true"});
+        fixture.patch("nodes", "b", json!({"metadata": {"labels": labels}}));
+        fixture.patch(
+            VOLUMES,
+            "v",
+            json!({"spec": {"accessModes": ["ReadWriteMany"]}}),
+        );
+        let spec = json!({"containers": large(), "hostUsers": host_users});
+        fixture.patch("pods", "db", json!({"spec": spec}));
+        put_neighbour(&mut fixture, "b", json!({"containers": large()}));
+
+        let why = misfit(&fixture, "v");
+        assert_eq!(why.is_empty(), host_users, "{why}");
     }
 }
 
