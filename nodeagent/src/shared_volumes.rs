@@ -13,6 +13,7 @@ use client::core::event_correlator::EventType;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use nodeagent_core::lifecycle::{PodEvent, PodWorkerState};
 use serde_json::{Map, Value, json};
+use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 use volume_store::nfs::{self, Host, Role};
 
@@ -48,6 +49,23 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         ]
     });
 
+    // Only an attempt shows whether an installed module loads, and only a server justifies that.
+    // Without the labels, the pods on this node get bind mounts.
+    let server_wanted = Notify::new();
+    let follow_kernel = async {
+        tokio::select! {
+            () = keep_labels(&pods.node, support_by_label) => return,
+            () = server_wanted.notified() => {}
+        }
+        let loaded_by_label = hostfs::blocking::run(|| {
+            [
+                (CLIENT_LABEL, kernel_loads(Role::Client)),
+                (SERVER_LABEL, kernel_loads(Role::Server)),
+            ]
+        });
+        keep_labels(&pods.node, loaded_by_label).await;
+    };
+
     let follow_pods = async {
         if !support_by_label
             .iter()
@@ -58,11 +76,11 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         pods.node.kubelet_dir.prepared().await;
         let mut tasks = BTreeMap::new();
         loop {
-            start_tasks(&pods, &mut tasks);
+            start_tasks(&pods, &mut tasks, &server_wanted);
             tokio::time::sleep(INTERVAL).await;
         }
     };
-    tokio::join!(keep_labels(&pods.node, support_by_label), follow_pods);
+    tokio::join!(follow_kernel, follow_pods);
 }
 
 fn kernel_supports(role: Role) -> bool {
@@ -70,6 +88,27 @@ fn kernel_supports(role: Role) -> bool {
         tracing::warn!(%error, "cannot find out whether the kernel has NFS");
         false
     })
+}
+
+/// Like [`kernel_supports`], but also loads the module.
+fn kernel_loads(role: Role) -> bool {
+    if !kernel_supports(role) {
+        return false;
+    }
+    match nfs::load(role) {
+        Ok(true) => true,
+        Ok(false) => {
+            tracing::warn!(
+                ?role,
+                "the kernel cannot load its NFS module; not using it until Orlop restarts"
+            );
+            false
+        }
+        Err(error) => {
+            tracing::warn!(%error, ?role, "cannot test an NFS module; assuming that it loads");
+            true
+        }
+    }
 }
 
 /// Keeps the Node labeled with what its kernel supports.
@@ -109,7 +148,11 @@ async fn label_node(node: &KubeletContext, support_by_label: [(&'static str, boo
 /// Starts a task for each NFS server, and for each mount of a stopping pod, unless the previous
 /// task for it still runs. With separate tasks, a server or mount that hangs does not delay the
 /// others.
-fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandle<()>>) {
+fn start_tasks(
+    pods: &PodManager,
+    tasks: &mut BTreeMap<PathBuf, AbortOnDropHandle<()>>,
+    server_wanted: &Notify,
+) {
     tasks.retain(|_, task| !task.is_finished());
     let workers: Vec<_> = pods.workers().values().cloned().collect();
     let is_running = |handle: &&PodHandle| {
@@ -158,6 +201,7 @@ fn start_tasks(pods: &PodManager, tasks: &mut BTreeMap<PathBuf, AbortOnDropHandl
         .map(PodHandle::pod)
         .filter(|pod| is_server(pod))
     {
+        server_wanted.notify_one();
         let node = pods.node.clone();
         tasks.entry(node.pod_dir(pod.uid())).or_insert_with(|| {
             AbortOnDropHandle::new(tokio::spawn(async move {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxAttributes, StatxFlags};
+use rustix::mount::{FsOpenFlags, fsopen};
 
 use hostfs::mounts::{self, is_mount_point};
 
@@ -83,6 +84,23 @@ pub fn is_supported(role: Role) -> io::Result<bool> {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
     let modules = fs::read_to_string(format!("/lib/modules/{}/modules.dep", release.trim()));
     Ok(atomic_file::if_exists(modules)?.is_some_and(|modules| modules.contains(module)))
+}
+
+/// Loads the module of a role if necessary. Returns `false` if the kernel cannot load the module,
+/// for example because the host forbids that.
+///
+/// # Errors
+/// If fsopen(2) fails for another reason.
+pub fn load(role: Role) -> io::Result<bool> {
+    let file_system = match role {
+        Role::Client => "nfs4",
+        Role::Server => "nfsd",
+    };
+    match fsopen(file_system, FsOpenFlags::FSOPEN_CLOEXEC) {
+        Ok(_) => Ok(true),
+        Err(rustix::io::Errno::NODEV) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Exports `source` to exactly these `clients`, until [`stop`]. Starts a server unless it runs; it
