@@ -195,7 +195,7 @@ def test_damaged_backup(book: GuestBook) -> None:
     for page in ("older", "newest"):
         earlier_packs = set(book.backup_directory.glob("data/*/*"))
         book.write(laptop, page)
-        book.shell(laptop, "head -c 3000000 /dev/urandom >/www/photo")
+        book.shell(laptop, "head -c 800000 /dev/urandom >/www/photo")
         damaged.append(backup_id(laptop.orlop("backup", "create")))
         packs = set(book.backup_directory.glob("data/*/*")) - earlier_packs
         flip_bit(max(packs, key=lambda pack: pack.stat().st_size))

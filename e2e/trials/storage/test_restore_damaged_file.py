@@ -35,7 +35,7 @@ def test_advice(cluster: Cluster, database: Database, backups: Backups) -> None:
     """The restore leaves out the whole file, keeps the replaced data, and names an intact copy."""
     database.shell("echo small >photo; ln photo link")
     intact = backup_id(backups.create())
-    database.shell("head -c 3000000 /dev/urandom >photo")
+    database.shell("head -c 800000 /dev/urandom >photo")
     backups.create()
     backups.create()
     flip_bit(largest_pack(backups.folder))
@@ -55,7 +55,7 @@ def test_advice(cluster: Cluster, database: Database, backups: Backups) -> None:
 
 def test_next_backup(database: Database, backups: Backups) -> None:
     """A backup stores again what a restore could not read, and what it cannot read itself."""
-    checksum = database.shell("head -c 3000000 /dev/urandom >photo; md5sum photo")
+    checksum = database.shell("head -c 800000 /dev/urandom >photo; md5sum photo")
     first = backup_id(backups.create())
     flip_bit(largest_pack(backups.folder))
     assert not backups.restore_data(*database.restore_arguments, check=False).ok
@@ -77,7 +77,7 @@ def test_next_backup(database: Database, backups: Backups) -> None:
 def test_namespace(cluster: Cluster, database: Database, backups: Backups) -> None:
     """A refused restore locks nothing, and a damaged index costs no further file."""
     name = database.namespace.name
-    database.shell("head -c 3000000 /dev/urandom >photo")
+    database.shell("head -c 800000 /dev/urandom >photo")
     backups.create()
     for file in [largest_pack(backups.folder), *backups.folder.glob("index/*")]:
         flip_bit(file)
