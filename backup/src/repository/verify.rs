@@ -228,17 +228,17 @@ impl Repository {
     /// When the repository cannot be read, or its index is damaged although all backups can be
     /// restored.
     pub fn verify(&self) -> Result<Vec<Damage>> {
+        // With `read_data`, rustic_core 0.13 panics if its threads are slow to end. It also skips
+        // the unused packs, which a later backup could reuse. So the packs are hashed here.
         let results = self
             .inner
-            .check(CheckOptions::default().read_data(true))
+            .check(CheckOptions::default())
             .map_err(from_rustic)?;
+        let damaged_packs = find_damaged(&self.backend, FileType::Pack)?;
         // Despite its name, `is_ok` of rustic_core returns a `Result`.
-        let is_intact = results.is_ok().is_ok();
-        if !is_intact {
-            // The damage may be in a blob that no backup uses now, but a later backup could reuse.
-            for pack in find_damaged(&self.backend, FileType::Pack)? {
-                self.record_damage(pack);
-            }
+        let is_intact = results.is_ok().is_ok() && damaged_packs.is_empty();
+        for pack in damaged_packs {
+            self.record_damage(pack);
         }
 
         let mut verifier = Verifier::new(self)?;
