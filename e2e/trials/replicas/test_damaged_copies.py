@@ -10,14 +10,16 @@ import re
 import time
 from pathlib import Path
 
+from lab import faults
+from lab.api import Object
 from lab.cluster import Cluster, Namespace
 from lab.hosts import Host, Lab
 from lab.installation import install
 from lab.local_cluster import LocalCluster
 from lab.waiting import eventually, ticks, wait_until
-from trials.replicas.claims import findings, wait_for_finding
+from trials.replicas.claims import Claim, findings, wait_for_finding
 from trials.replicas.files import ReplicaFile, needs_e2fsprogs, volume_directory
-from trials.replicas.workloads import Workload, start_workload, uncordon
+from trials.replicas.workloads import IDLE_COMMAND, Workload, start_workload, uncordon
 
 ROW = "invoice-4711-paid"
 DAMAGED_ROW = "invoice-4711-XXXX"
@@ -245,3 +247,92 @@ def test_clean_reboot(lab: Lab) -> None:
     assert "repaired" in workload.namespace.orlop("volume", "check", "data").output
     assert workload.shell("cat /data/row") == ROW
     assert replica.row() == ROW
+
+
+def integrity(claim: Claim) -> Object:
+    """Returns what the primary reports about checks and damage."""
+    return claim.replication().sender.get("integrity", {})
+
+
+def unmount(workload: Workload, host: Host, file: Path) -> None:
+    """Stops the pod, and waits until no loop device has the file of its volume."""
+    workload.namespace.orlop("scale", "deployment", workload.name, "--replicas=0")
+    wait_until(lambda: file.name not in host.run("losetup").stdout, "the volume is detached", 120)
+
+
+@needs_e2fsprogs
+def test_scheduled_check(lab: Lab) -> None:
+    """A check that became due while the agent was away repairs a volume that no pod uses."""
+    primary, primary_file, replica = start_on_hosts(lab)
+    claim = replica.claim
+    unmount(Workload(claim.namespace), primary, primary_file)
+    claim.namespace.orlop("volume", "check", "data")
+    first_check = integrity(claim)["checkedAt"]
+
+    primary.stop("agent")
+    replica_file = volume_directory(replica.host) / "replicas" / primary_file.name
+    damage_row(replica_file)
+    schedule_file = volume_directory(primary).parent / "volume-integrity.json"
+    schedule = json.loads(schedule_file.read_text())
+    schedule[claim.volume_name()]["dueAt"] = first_check
+    schedule_file.write_text(json.dumps(schedule))
+    primary.start("agent")
+
+    wait_until(
+        lambda: integrity(claim)["checkedAt"] != first_check,
+        "the next check ends",
+        120,
+        details=claim.describe,
+    )
+    assert replica.row() == ROW
+    events = wait_until(lambda: claim.events("VolumeRepaired"), "the repair has an event")
+    assert replica.host.name in events[0]
+    for attempt in eventually():
+        with attempt:
+            path = f"/api/v1/nodes/{primary.name}/proxy/metrics"
+            metrics = claim.namespace.api.request("GET", path).text
+            assert re.search(r'orlop_volume_damaged_bytes\{.*repaired="true"\} 4096', metrics)
+
+
+@needs_e2fsprogs
+def test_unmounted_primary(lab: Lab) -> None:
+    """Damage to a primary that was unmounted is no write, so it is repaired without a command."""
+    primary, primary_file, replica = start_on_hosts(lab)
+    claim = replica.claim
+    workload = Workload(claim.namespace)
+    unmount(workload, primary, primary_file)
+
+    primary.stop("agent")
+    damage_row(primary_file)
+    primary.reboot()
+    primary.start("agent")
+
+    events = wait_until(
+        lambda: claim.events("VolumeRepaired"), "the repair", 120, details=claim.describe
+    )
+    assert primary.name in events[0]
+    claim.namespace.orlop("scale", "deployment", "data", "--replicas=1")
+    assert workload.shell("cat /data/row") == ROW
+
+
+@needs_e2fsprogs
+def test_errors_are_remembered(lab: Lab) -> None:
+    """A file system that had errors is not copied after its next mount, until a user trusts it."""
+    primary, primary_file, replica = start_on_hosts(lab)
+    claim = replica.claim
+    workload = Workload(claim.namespace)
+    pid = primary.run("pgrep", "-xf", IDLE_COMMAND).stdout.strip()
+    faults.stop_file_system(primary.path(Path(f"/proc/{pid}/root/data")))
+    wait_until(lambda: claim.events("ReplicationHalted"), "the halt", details=claim.describe)
+
+    unmount(workload, primary, primary_file)
+    power_cycle(primary)
+    claim.namespace.orlop("scale", "deployment", "data", "--replicas=1")
+    workload.write("later")
+    wait_for_finding(claim.namespace.cluster, "ReplicaResyncStopped")
+    assert not claim.namespace.orlop("volume", "check", "data", check=False).ok
+    assert replica.row() == ROW
+
+    claim.namespace.orlop("volume", "check", "data", "--trust-primary")
+    replica.wait_for_row("later")
+    claim.wait_until_protected()
