@@ -47,6 +47,13 @@ def install(
     return cluster
 
 
+def install_everywhere(hosts: Sequence[Host], role: str) -> Cluster:
+    """Makes each host a server and a node. `role` runs the node: "server" or "agent"."""
+    if role == "server":
+        return install(hosts, server_flags=["--enable-agent"])
+    return install(hosts, hosts)
+
+
 def wait_until_ready(cluster: Cluster, host: Host) -> None:
     """Waits until the node of a host is ready, and no longer tainted as not ready."""
 

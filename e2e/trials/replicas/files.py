@@ -36,7 +36,9 @@ HARMLESS_LINES = [
 
 def volume_directory(host: Host) -> Path:
     """Returns the directory with the volumes of a host. The path changes when the host reboots."""
-    return host.path(host.agent_dir / "nodes" / host.name / "local-volumes")
+    has_agent = host.path(host.agent_dir / "nodes").exists()
+    data_dir = host.agent_dir if has_agent else host.server_dir
+    return host.path(data_dir / "nodes" / host.name / "local-volumes")
 
 
 class ReplicaFile:

@@ -10,20 +10,17 @@ import pytest
 from lab import faults
 from lab.commands import run
 from lab.hosts import Host, Lab
-from lab.installation import install
+from lab.installation import install, install_everywhere
 from lab.waiting import wait_until
 from trials.replicas.claims import AUTOMATIC_FAILOVER, Claim
 from trials.replicas.files import ReplicaFile, needs_e2fsprogs, volume_directory
-from trials.replicas.postgres import Postgres, Writer, load_postgres_image, needs_postgres
-from trials.replicas.workloads import IDLE_COMMAND, Workload, cordon, start_workload
+from trials.replicas.workloads import IDLE_COMMAND, Workload, start_workload
 
 pytestmark = needs_e2fsprogs
 
 WRITER = "while sleep 1; do date | dd of=/data/now conv=fsync || exit 1; done"
 ROW = "before-the-fault"
 BLOCK_BYTES = 4096
-CUT_SECONDS = 3
-MAX_OUTAGE_SECONDS = 20
 # Longer than the lag at which a standby ends.
 STALL_SECONDS = 20
 
@@ -72,8 +69,7 @@ def mount_point(host: Host, claim: Claim) -> Path:
 def test_disk_fails(lab: Lab, role: str, fault: Callable[[Host], None], script: str) -> None:
     """With automatic failover, the application moves to the node of its replica."""
     primary = lab.hosts[1]
-    install_nodes(lab, role)
-    namespace = lab.hosts[0].cluster().create_namespace()
+    namespace = install_everywhere(lab.hosts, role).create_namespace()
     workload = start_workload(
         namespace, primary.name, annotations=AUTOMATIC_FAILOVER, script=script
     )
@@ -87,14 +83,6 @@ def test_disk_fails(lab: Lab, role: str, fault: Callable[[Host], None], script: 
     )
 
     assert_handed_over(workload, replica, "its disk has failed")
-
-
-def install_nodes(lab: Lab, role: str) -> None:
-    """Starts three servers. Their nodes run in processes with this role."""
-    if role == "server":
-        install(lab.hosts, server_flags=["--enable-agent"])
-    else:
-        install(lab.hosts, lab.hosts)
 
 
 def test_volume_fails(lab: Lab) -> None:
@@ -131,28 +119,3 @@ def test_volume_fails(lab: Lab) -> None:
         os.fsync(file.fileno())
     primary.start_again()
     assert_handed_over(unmountable, replicas[unmountable], "not mount")
-
-
-@needs_postgres
-@pytest.mark.timed
-@pytest.mark.parametrize("role", ["agent", "server"])
-def test_outage(lab: Lab, role: str) -> None:
-    """A database answers from its replica in time, although the failed host ran the controllers."""
-    primary, replica, entry = lab.hosts
-    install_nodes(lab, role)
-    cluster = entry.cluster()
-    cordon(cluster, entry.name)
-    load_postgres_image([primary, replica])
-    database = Postgres(cluster.create_namespace(), primary, AUTOMATIC_FAILOVER)
-    database.claim.wait_until_protected(standby=True)
-
-    with Writer(database, entry) as writer:
-        writer.wait_for_commit(primary)
-        time.sleep(2 * CUT_SECONDS)
-        failure_time = time.time()
-        faults.fail_disk(primary)
-        takeover_time = writer.wait_for_commit(replica, timeout=120).time
-
-    print(f"the replica accepted writes after {takeover_time - failure_time:.1f} s")
-    database.assert_intact(entry)
-    assert takeover_time - failure_time <= MAX_OUTAGE_SECONDS

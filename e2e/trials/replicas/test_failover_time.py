@@ -7,7 +7,7 @@ import pytest
 
 from lab import faults
 from lab.hosts import Host, Lab
-from lab.installation import install
+from lab.installation import install_everywhere
 from trials.replicas.claims import AUTOMATIC_FAILOVER
 from trials.replicas.files import needs_e2fsprogs
 from trials.replicas.postgres import Postgres, Writer, load_postgres_image, needs_postgres
@@ -18,21 +18,22 @@ MAX_LOSS_SECONDS = 10
 
 
 @pytest.mark.parametrize(
-    ("fault", "primary_name", "max_seconds"),
+    ("fault", "primary_name", "role", "max_seconds"),
     [
-        pytest.param(faults.fail_disk, "host-2", 20, id="disk-error"),
+        pytest.param(faults.fail_disk, "host-2", "agent", 20, id="disk-error"),
         # The first server is the leader, and runs the controllers.
-        pytest.param(faults.fail_disk, "host-1", 20, id="disk-error-of-leader"),
-        pytest.param(Host.power_off, "host-2", 52, id="power-cut"),
+        pytest.param(faults.fail_disk, "host-1", "agent", 20, id="disk-error-of-leader"),
+        pytest.param(faults.fail_disk, "host-1", "server", 20, id="disk-error-of-server"),
+        pytest.param(Host.power_off, "host-2", "agent", 52, id="power-cut"),
     ],
 )
 def test_failover_time(
-    lab: Lab, fault: Callable[[Host], None], primary_name: str, max_seconds: int
+    lab: Lab, fault: Callable[[Host], None], primary_name: str, role: str, max_seconds: int
 ) -> None:
     """The database commits on the node of its replica in time, and is intact."""
     primary = lab[primary_name]
     entry = lab.hosts[-1]
-    install(lab.hosts, lab.hosts)
+    install_everywhere(lab.hosts, role)
     load_postgres_image(lab.hosts)
     database = Postgres(entry.cluster().create_namespace(), primary, AUTOMATIC_FAILOVER)
     replica = lab[database.claim.wait_until_protected(standby=True).replica]
