@@ -225,7 +225,7 @@ def test_earlier_state(lab: Lab) -> None:
     assert "state of" in workload.namespace.orlop("volume", "recover", "data").output
     plan = json.loads(cluster.orlop(*command, "--dry-run", "--output", "json").stdout)
     assert "its state of" in plan["dataLoss"][0]["reason"]
-    assert find_row(primary_file) is None
+    assert find_row(volume_directory(primary) / primary_file.name) is None
 
     cluster.orlop(*command, "--yes")
     assert workload.shell("cat /data/row") == ROW
