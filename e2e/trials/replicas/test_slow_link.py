@@ -62,4 +62,5 @@ def test_first_copy(lab: Lab) -> None:
             with attempt:
                 section = cluster.status()["sections"]["replicas"]
                 states = [volume["state"] for volume in section["volumes"]]
-                assert section["findings"] or states == ["current"], section
+                reasons = [finding["reason"] for finding in section["findings"]]
+                assert "ReplicaUnprotected" in reasons or states == ["current"], section
