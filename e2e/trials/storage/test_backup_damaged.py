@@ -25,7 +25,7 @@ def test_backup_damaged(cluster: Cluster, database: Database, work: Path) -> Non
     """A scheduled verification finds damaged data and sends an alert, and its advice helps."""
     why = cluster.orlop.bind("why", "backup/schedule")
     verify = cluster.orlop.bind("backup", "verify", "--latest")
-    database.shell("head -c 3000000 /dev/urandom >table")
+    database.shell("head -c 800000 /dev/urandom >table")
     target = DirectoryTarget(cluster, work)
     target.enable("--schedule", "@yearly", "--verify-interval", "5s")
     assert_verified(cluster)
@@ -49,7 +49,7 @@ def test_backup_damaged(cluster: Cluster, database: Database, work: Path) -> Non
 
     # With a long interval, only the commands verify the repository.
     earlier_packs = set(target.folder.glob("data/*/*"))
-    database.shell("head -c 4000000 /dev/urandom >table")
+    database.shell("head -c 1200000 /dev/urandom >table")
     cluster.orlop("backup", "create")
     pack = largest_pack(target.folder)
     assert pack not in earlier_packs
