@@ -124,22 +124,23 @@ fn failure(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
 /// Returns the finding that the last verification has failed, or that none has succeeded for too long.
 fn unverified(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
     let verification = &record.verification;
-    let command = format!("orlop backup verify --latest{}", repository_flags(cx));
-    let repeat =
-        Fix::guess("verify the newest backup; its success ends this problem").command(command);
+    let verify = format!("orlop backup verify --latest{}", repository_flags(cx));
 
     let Some(error) = &verification.error else {
         let age = cx.age(verification.last_success.or(verification.first_start)?);
         let interval =
             SignedDuration::from_secs(i64::try_from(verification.interval_seconds).ok()?);
         let message = format!("has not verified a backup for {}", human_duration(age));
+        let repeat =
+            Fix::guess("verify the newest backup; its success ends this problem").command(verify);
         let finding =
             Finding::broken("BackupVerificationOverdue", schedule_id(), message).fix(repeat);
         return (!interval.is_zero() && age - VERIFY_TIME > interval).then_some(finding);
     };
 
-    let create = Fix::guess("create a backup, which stores damaged data again")
-        .command(format!("orlop backup create{}", repository_flags(cx)));
+    let summary = format!("create a backup, which stores damaged data again; then run `{verify}`");
+    let create =
+        Fix::guess(summary).command(format!("orlop backup create{}", repository_flags(cx)));
     // This also works with the flags of the servers, because the settings take precedence.
     let replace =
         Fix::guess("if damage returns, change to a new repository; keep the old one and its key");
@@ -147,13 +148,7 @@ fn unverified(cx: &Context<'_>, record: &BackupRecord) -> Option<Finding> {
     let message = format!("could not verify a backup: {error}");
     let finding = Finding::broken("BackupVerificationFailed", schedule_id(), message);
     let effect = "older backups may have the only intact data, so the schedule deletes none";
-    Some(
-        finding
-            .evidence(effect)
-            .fix(create)
-            .fix(repeat)
-            .fix(replace),
-    )
+    Some(finding.evidence(effect).fix(create).fix(replace))
 }
 
 /// Returns the finding that the last scheduled backup has warnings.
