@@ -40,7 +40,7 @@ pub(crate) struct Monitor {
     volumes: Mutex<BTreeMap<String, Evidence>>,
 }
 
-/// What was observed since a volume was last unstaged.
+/// Observations about a volume since it was last unstaged.
 #[derive(Clone, Default)]
 struct Evidence {
     is_staged: bool,

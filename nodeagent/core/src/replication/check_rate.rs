@@ -11,7 +11,7 @@ const MAX_STEP_DURATION: Duration = Duration::from_secs(1);
 /// How fast a check reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// Nobody waits for the check.
+    /// The node has started the check by itself, so no command waits for the result.
     Scheduled,
     /// A user waits for the check, or there is a sign of damage.
     Urgent,

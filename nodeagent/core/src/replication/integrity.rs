@@ -1,7 +1,7 @@
 //! Decides when a node checks a replicated volume, and what it remembers about damage.
 //! [`api_typed::volume_integrity`] defines the terms.
 //!
-//! The schedule spans reboots, so its times are those of the wall clock. A wrong clock can start a
+//! The schedule spans reboots, so it takes its times from the wall clock. A wrong clock can start a
 //! check early, or delay it by one interval.
 
 use std::time::Duration;

@@ -43,7 +43,7 @@ pub enum Refusal {
     TooManyDifferences,
 }
 
-/// What is known about the soundness of a primary. It can be used during a cut.
+/// Signs that a primary is damaged. They can be read and changed while a cut is being sent.
 #[derive(Default)]
 pub(super) struct Guard {
     /// Keeps the mount for a pod from sharing the options of a test mount.
